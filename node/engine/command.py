@@ -351,8 +351,9 @@ HISTOGRAM_BUCKETS: Final = 65
 """The number of buckets in a latency histogram. Their bounds are powers of two."""
 
 
-def _find_access(flags: int) -> int:
-    if flags & READONLY:
+def _find_access(name: str, flags: int) -> int:
+    # Libraries are data, although Redis does not flag the commands that read them.
+    if flags & READONLY or name in ("function|list", "function|dump"):
         return ACCESS_READ
     return ACCESS_WRITE if flags & (WRITE | NO_MANDATORY_KEYS) else 0  # the latter are scripts
 
@@ -391,7 +392,7 @@ class Command:
         self.name: bytes = spec.name.encode()
         self.arity = spec.arity
         self.flags = spec.flags
-        self.access = _find_access(spec.flags)
+        self.access = _find_access(spec.name, spec.flags)
         self.handler = handler
         self.container: Command | None = None  # the parent of a subcommand
         self.subcommands: dict[bytes, Command] | None = None  # by lower-case name, for containers

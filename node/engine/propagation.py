@@ -19,7 +19,7 @@ from sentrio.node.engine.command_log import FILE_ONLY, MESSAGE, REPLICAS_ONLY, C
 from sentrio.node.engine.session import (
     Session,
 )
-from sentrio.node.keyspace.database import Database
+from sentrio.node.keyspace.database import UNCONFIRMED_MASTER, Database
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.keyspace.observer import KeyspaceObserver
 
@@ -137,8 +137,11 @@ class Propagation(KeyspaceObserver):
             self._log.append_one(0, argv)
 
     def log_message(self, argv: list[bytes]) -> None:
-        """Send a request to replicas although it changes no data (PUBLISH)."""
-        if self._log.message_readers:
+        """Send a request to replicas although it changes no data (PUBLISH).
+
+        The log of an unconfirmed master must not grow: it may be compared with those of others.
+        """
+        if self._log.message_readers and not self._keyspace.expiry_inhibitors & UNCONFIRMED_MASTER:
             self._deletions.append((MESSAGE, argv))
             self._keyspace.pending = True
 

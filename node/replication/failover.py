@@ -175,6 +175,7 @@ class Failover(Component):
             raise ReplyError(DIVERGED)
         if not set(replicas).intersection(self._master_side.list_successors()):
             raise ReplyError(b"ERR FAILOVER requires a replica that is in the in-sync set.")
+        self._sync.check_handover()
 
     def _describe_target(self) -> str:
         return "any replica" if self._target is None else f"{self._target[0]}:{self._target[1]}"

@@ -292,3 +292,84 @@ def test_after_a_crash_of_all_members_the_shard_waits_for_all(policy: str) -> No
         assert bool(field(group.master, "sync_last_loss")) == (policy == "everysec")
         group.master.call("CONFIG", "RESETSTAT")
         wait_for(group.replicas[0], "sync_last_loss", "")
+
+
+def test_the_messages_of_a_long_script_wait_for_its_writes(group: Sentinels) -> None:
+    master = group.master
+    master.call("CONFIG", "SET", "busy-reply-threshold", 50)
+    with Client(master) as subscriber, Client(master) as runner:
+        subscriber("SUBSCRIBE", "news")
+        runner.send("EVAL", "redis.call('PUBLISH', 'news', 'done') while true do end", 0)
+        wait_until(lambda: isinstance(ask(master, "TIME"), Error), "a busy script")
+        was_early = subscriber.has_input()
+        assert ask(master, "SCRIPT", "KILL") == OK
+        assert not was_early
+        assert subscriber.read() == [b"message", b"news", b"done"]
+
+
+def test_a_client_that_waits_for_a_confirmation_is_not_idle(group: Sentinels) -> None:
+    master, (replica,) = group.master, group.replicas
+    with Client(master) as client:
+        with suspended(replica):
+            send_and_see_held(master, client, ["INCR", "k"])
+            with Client(master) as idle:
+                assert idle("CONFIG", "SET", "timeout", 1) == OK
+                assert idle.read_rest() == b""
+            assert ask(master, "CONFIG", "SET", "timeout", 0) == OK
+        assert client.read() == 1
+
+
+def test_the_list_of_functions_waits_like_a_read(group: Sentinels) -> None:
+    master, (replica,) = group.master, group.replicas
+    library = "#!lua name=shop\nredis.register_function('f', function() end)"
+    with Client(master) as writer, Client(master) as reader:
+        with suspended(replica):
+            send_and_see_held(master, writer, ["FUNCTION", "LOAD", library])
+            send_and_see_held(master, reader, ["FUNCTION", "LIST"])
+        assert writer.read() == b"shop"
+        assert b"shop" in repr(reader.read()).encode()
+
+
+def test_a_transaction_that_demotes_the_master_acknowledges_no_write(group: Sentinels) -> None:
+    old, (new,) = group.master, group.replicas
+    with Client(old) as client:
+        client("MULTI")
+        client("REPLICAOF", new.ip, new.port)
+        client("SET", "k", "lost")
+        reply = client("EXEC")
+    assert ask(new, "REPLICAOF", "NO", "ONE") == OK
+    group.wait_until_whole()
+    assert code(reply) == b"UNCONFIRMED"
+
+
+def test_a_former_master_serves_none_of_its_clients(group: Sentinels) -> None:
+    """Neither as a writable replica, nor with scripts, which are not redirected."""
+    old = group.master
+    old.call("CONFIG", "SET", "replica-read-only", "no")
+    with Client(old) as writer, Client(old) as reader:
+        assert (writer("ECHO", "a"), reader("CLIENT", "CAPA", "redirect")) == (b"a", OK)
+        assert ask(old, "FAILOVER") == OK
+        wait_for(old, "master_link_status", "up")
+        assert code(reader("GET", "k")) == b"REDIRECT"
+        replies = [writer("SET", "k", "lost"), reader("EVAL", "return redis.call('GET', 'k')", 0)]
+        assert [code(reply) for reply in replies] == [b"READONLY"] * 2
+
+
+def test_a_read_that_will_be_redirected_waits_for_a_planned_failover(group: Sentinels) -> None:
+    """The successor may serve before its reply reaches the former master."""
+    old, (new,) = group.master, group.replicas
+    with Client(old) as client:
+        assert client("CLIENT", "CAPA", "redirect") == OK
+        with suspended(new):
+            assert ask(old, "FAILOVER", "TO", new.ip, new.port, "FORCE", "TIMEOUT", 1) == OK
+            wait_for(old, "master_failover_state", "failover-in-progress")
+            send_and_see_held(old, client, ["GET", "k"])
+        assert code(client.read()) == b"REDIRECT"
+
+
+def test_a_silent_replica_leaves_the_set_whatever_hz_is(group: Sentinels) -> None:
+    master, (replica,) = group.master, group.replicas
+    master.call("CONFIG", "SET", "hz", 1, "sync-replica-timeout", 600)
+    replica.call("CLIENT", "PAUSE", FOREVER_MS, "WRITE")  # it goes on acknowledging its old offset
+    assert ask(master, "SET", "k", "v") == OK
+    replica.call("CLIENT", "UNPAUSE")

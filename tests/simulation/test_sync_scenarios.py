@@ -5,13 +5,19 @@ from __future__ import annotations
 import random
 import sys
 from collections.abc import Awaitable, Callable
+from contextlib import closing, suppress
 from typing import TypeVar
 
 import pytest
+import trio
 
+from sentrio.node.client.address import Address
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.login import Credentials
 from tests.simulation.everything import Simulation, simulate
 from tests.workload.deployment import TAGS, NotYet
-from tests.workload.sync_deployment import SyncCluster, SyncDeployment
+from tests.workload.platform import Process
+from tests.workload.sync_deployment import SyncCluster, SyncDeployment, SyncMonitored
 
 Kind = TypeVar("Kind", bound=SyncDeployment)
 
@@ -46,3 +52,67 @@ def test_the_router_does_not_call_an_unconfirmed_transaction_discarded() -> None
         replica.freeze(False)
 
     play(SyncCluster, "none", scenario)
+
+
+async def await_state(deployment: SyncDeployment, node: Process, state: str) -> None:
+    async def check() -> None:
+        if (found := (await deployment.read_report(node)).get("sync_state")) != state:
+            raise NotYet(f"{node.name} is {found}, not {state}")
+
+    await deployment.insist(check)
+
+
+def test_messages_do_not_lengthen_the_log_of_a_crashed_master() -> None:
+    """Otherwise the hellos of sentinels make it the longest, even if it lacks writes."""
+
+    async def scenario(shard: SyncMonitored) -> None:
+        master, replica = shard.nodes
+        await shard.order(master, "INCR", "k")
+        master.crash(power=False)
+        replica.crash(power=False)
+        master.start()
+        await await_state(shard, master, "deposed")
+        offset = (await shard.read_report(master))["master_repl_offset"]
+        await shard.call(master, "PUBLISH", "news", "hello")
+        assert (await shard.read_report(master))["master_repl_offset"] == offset
+
+    play(SyncMonitored, "everysec", scenario)
+
+
+def test_a_stall_ends_although_clients_keep_publishing() -> None:
+    async def publish(shard: SyncMonitored, master: Process) -> None:
+        address = Address(master.host, shard.platform.port)
+        with closing(AsyncConnection(shard.platform.connector, address, Credentials(), 60)) as link:
+            while True:
+                await link.call("PUBLISH", "news", "hello")
+
+    async def scenario(shard: SyncMonitored) -> None:
+        master, replica = shard.nodes
+        for process in (replica, *shard.sentinels):
+            process.freeze(True)
+        with suppress(NotYet):
+            await shard.call(master, "INCR", "k")
+        await await_state(shard, master, "stalled")
+        async with trio.open_nursery() as nursery:
+            for _ in range(4):
+                nursery.start_soon(publish, shard, master)
+            replica.freeze(False)
+            await trio.sleep(0.25)
+            report = await shard.read_report(master)
+            nursery.cancel_scope.cancel()
+        assert report["sync_state"] == "serving"
+
+    play(SyncMonitored, "none", scenario)
+
+
+def test_a_master_does_not_begin_a_failover_that_no_sentinel_can_record() -> None:
+    async def scenario(shard: SyncMonitored) -> None:
+        master, _ = shard.nodes
+        for sentinel in shard.sentinels[1:]:
+            sentinel.crash(power=False)
+        await trio.sleep(6)
+        with pytest.raises(NotYet, match="1 of the 3 sentinels"):
+            await shard.call(master, "FAILOVER")
+        assert await shard.call(master, "INCR", "k") == 1
+
+    play(SyncMonitored, "none", scenario)

@@ -4,8 +4,8 @@ A master that is not, or no longer, its shard's master postpones them at first: 
 usually promoted, or learns where to send the client. After ``MAX_POSTPONEMENT_MS`` it refuses them.
 
 A former master must not look like a master to the clients that it had. Outside a cluster it closes
-their connections, and refuses reads until it has the new master's data. On connections that were
-opened before then, it refuses them for good.
+their connections, and refuses requests for data until it has the new master's. On connections that
+were opened before then, it refuses them for good, even as a writable replica.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from __future__ import annotations
 from enum import Enum
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.command import WRITE, Command
+from sentrio.node.engine.command import READONLY, WRITE, Command
 from sentrio.node.engine.guards import STAGE_SYNC
 from sentrio.node.engine.reply_marks import ACCESS_WRITE
 from sentrio.node.keyspace.database import UNCONFIRMED_MASTER
@@ -114,7 +114,7 @@ class Availability:
         if not writes and not any(each.access for each in commands):
             return None
         if state == SyncState.REPLICA:
-            return self._guard_replica(session, writes)
+            return self._guard_replica(session, command, argv, commands)
         # A script is checked again while it runs, and can then neither wait nor be stopped halfway.
         is_in_script = session.caller is not None or session.running is not None
         if state == SyncState.READ_ONLY:
@@ -140,16 +140,26 @@ class Availability:
         self._engine.blocking.postpone(session, command, argv).is_paused = True
         return NO_REPLY
 
-    def _guard_replica(self, session: Session, writes: bool) -> Reply:
+    def _guard_replica(
+        self, session: Session, command: Command, argv: list[bytes], commands: list[Command]
+    ) -> Reply:
         client = session.caller or session
-        if self._role.clustered or client.modes.follows_redirects or client.from_master:
+        if self._role.clustered or client.from_master:
             return None
-        if writes:
-            # The replica's own guard replies READONLY.
-            client.closing |= self._engine.config.boolean("replica-read-only")
-        elif self.is_outdated or client.id in self._former_clients:
-            return refuse(client, False, DEMOTED)
-        return None
+        writes = any(each.flags & WRITE for each in commands)
+        is_former = self.is_outdated or client.id in self._former_clients
+        if client.modes.follows_redirects:
+            if client.modes.read_only or client.running is not None:
+                return None  # it accepts past data, or its script has been admitted
+            if self.is_postponing:
+                # A planned failover redirects nothing until the successor, which serves, replies.
+                return self._postpone(session, command, argv)
+            if writes or any(each.flags & READONLY for each in commands):
+                return None  # the replica's own guard redirects it, but not most scripts
+        elif writes and self._engine.config.boolean("replica-read-only"):
+            client.closing = True  # the replica's own guard replies READONLY
+            return None
+        return refuse(client, False, DEMOTED) if is_former else None
 
 
 def _only_read(commands: list[Command]) -> bool:

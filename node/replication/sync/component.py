@@ -46,6 +46,8 @@ if TYPE_CHECKING:
 
 REMOVAL_TIMEOUT_MS: Final = 2_000
 """How long replies wait beyond ``sync-replica-timeout``, for the sentinels to record a removal."""
+MAX_REVIEW_INTERVAL_SECONDS: Final = 0.2
+"""While replies wait, whatever ``hz`` is. The machine takes long gaps for stalls of the process."""
 STALLED: Final = (
     "a replica in its in-sync set is silent, and no majority of sync-sentinels records its "
     "removal, or the append-only file cannot be synced."
@@ -108,6 +110,7 @@ class SyncReplication(Component):
         self._has_stopped = False
         self._was_writable = False
         self._stalled_at = 0  # when replies timed out; 0: the commit point has advanced since
+        self._stalled_offset = 0  # the offset at that time. Messages and expiry go on adding to it.
         self._state_since = 0
         self._logged_reason = ""  # why this master refuses requests, as last logged
         self._taken_over_at = 0
@@ -276,6 +279,13 @@ class SyncReplication(Component):
             reason = "it is loading." if machine is None else machine.explain_failure(self.now())
             raise ReplyError(b"ERR Can't promote this node: %b" % reason.encode())
 
+    def check_handover(self) -> None:
+        """Raise ReplyError if this master would step down, and no successor could be recorded."""
+        machine = self.active_machine
+        if machine is not None and not machine.has_quorum(self.now()):
+            reason = machine.explain_failure(self.now())
+            raise ReplyError(b"ERR FAILOVER is not possible: %b" % reason.encode())
+
     def request_promotion(self, *, is_planned: bool = False) -> bool:
         """Return whether the node may become a master now. If not, try to have that recorded.
 
@@ -395,6 +405,8 @@ class SyncReplication(Component):
         for notify in self.on_event:
             notify()
         seconds = (machine.deadline - now) / 1000 if machine.deadline else inf
+        if self.replies.held:
+            seconds = min(seconds, MAX_REVIEW_INTERVAL_SECONDS)
         self._timer.deadline = trio.current_time() + seconds
         if machine.deadline or self.replies.held:
             self._server.end_idling()
@@ -423,8 +435,12 @@ class SyncReplication(Component):
         else:
             self.replies.release_all()
         self.in_sync = self.replies.commit = None
-        self.engine.marks_replies = False
+        # The rest of a running transaction or script may still write, and publish.
+        self.engine.propagation.call_after_unit(self._end_marking)
         self._aof.set_group_commit(False)
+
+    def _end_marking(self) -> None:
+        self.engine.marks_replies = self.in_sync is not None
 
     def _settle_replies(self, machine: SyncMachine, in_sync: InSyncSet, now: int) -> None:
         replies = self.replies
@@ -441,8 +457,9 @@ class SyncReplication(Component):
             timeout = machine.settings.replica_timeout + REMOVAL_TIMEOUT_MS
             if replies.fail_older(now - timeout) and not self._stalled_at:
                 self._stalled_at = now
+                self._stalled_offset = self._feed.written
                 self._server.log.warning(f"This master refuses requests: {STALLED}")
-        if self._stalled_at and commit.covers(self._feed.written, self._stalled_at):
+        if self._stalled_at and commit.covers(self._stalled_offset, self._stalled_at):
             self._stalled_at = 0
             self._server.log.notice("This master accepts requests again.")
 
@@ -463,6 +480,8 @@ class SyncReplication(Component):
         elif state == SyncState.READ_ONLY:
             # The replicas of a new master need a moment to join.
             is_postponing = now - self._taken_over_at < machine.settings.replica_timeout
+        elif state == SyncState.REPLICA:
+            is_postponing = self._pause.holds(BY_FAILOVER)
         elif state != SyncState.HANDING_OVER:
             is_postponing = False
             reason = STALLED if state == SyncState.STALLED else ""

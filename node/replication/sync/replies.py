@@ -69,6 +69,7 @@ class ReplyQueue(Confirmer):
         "unconfirmed",
         "held",
         "waiters",
+        "_behind_script",
         "_engine",
         "_boottime",
         "_role",
@@ -82,6 +83,8 @@ class ReplyQueue(Confirmer):
         self.unconfirmed = 0  # replies that have been replaced by UNCONFIRMED
         self.held: deque[HeldReplies] = deque()
         self.waiters: list[trio.Event] = []  # set and removed when the commit point may have moved
+        # Messages of a suspended script. Their offset is known once it has ended, and is logged.
+        self._behind_script: list[HeldReplies] = []
         self._engine = engine
         self._boottime = engine.clock.boottime
         self._role = role
@@ -103,6 +106,11 @@ class ReplyQueue(Confirmer):
         if commit is None or marks.combined & ACCESS_UNCONFIRMED:
             self._fail(HeldReplies(session, 0, 0))
             return
+        if marks.combined & ACCESS_MESSAGE and self._engine.suspension.is_active:
+            # MONITOR shows requests, not their effects, and is how an endless script is found.
+            if not session.monitor:
+                self._hold_behind_script(session)
+                return
         now = self.now()
         offset = self._feed.written
         # A message needs no lease: it says what has happened, not what is current.
@@ -115,6 +123,22 @@ class ReplyQueue(Confirmer):
             marks.clear()
         else:
             self.held.append(HeldReplies(session, offset, now))
+
+    def _hold_behind_script(self, session: Session) -> None:
+        engine = self._engine
+        self._behind_script.append(HeldReplies(session, 0, 0))
+        engine.suspension.defer_if_active(self._end_script)
+        if engine.output_limits.is_exceeded(session):
+            session.killed = True
+
+    def _end_script(self) -> None:
+        waiting, self._behind_script = self._behind_script, []
+        for replies in waiting:
+            replies.offset = self._feed.written
+            replies.time = self.now()
+            self.held.append(replies)
+        self.probe()
+        self.release()
 
     def probe(self) -> None:
         """Have the replicas and the disk confirm the data, although no reply waits for that."""
@@ -177,6 +201,8 @@ class ReplyQueue(Confirmer):
 
     def release_all(self) -> None:
         """Send all replies, because synchronous replication has been switched off."""
+        self.held.extend(self._behind_script)
+        self._behind_script = []
         while self.held:
             self.held.popleft().batch.fulfill(SUPPRESSED, b"")
 
@@ -207,12 +233,12 @@ class ReplyQueue(Confirmer):
             wait = session.blocked
             if marks.next & access and (wait is None or not wait.unblockable):
                 marks.next |= ACCESS_UNCONFIRMED  # a script or a transaction is running
-        waiting, self.held = self.held, deque()
+        waiting = [*self.held, *self._behind_script]
+        self.held = deque([each for each in self.held if not each.access & access])
+        self._behind_script = [each for each in self._behind_script if not each.access & access]
         for replies in waiting:
             if replies.access & access:
                 self._fail(replies)
-            else:
-                self.held.append(replies)
 
     def _fail(self, held: HeldReplies) -> None:
         session = held.batch.promises.session

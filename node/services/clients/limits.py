@@ -149,9 +149,10 @@ class ClientLimits(Component):
 
 
 def can_time_out(session: Session) -> bool:
-    """Return whether `timeout` applies: not if blocked, subscribed, a monitor or a server."""
+    """Return whether `timeout` applies: not if waiting, subscribed, a monitor or a server."""
     return (
         session.blocked is None
+        and (session.no_pending_replies or session.is_routed)
         and not session.gate & (GATE_SUBSCRIBED | GATE_NO_KEYSPACE)
         and client_class_of(session) != CLASS_REPLICA
         and not session.from_master

@@ -143,6 +143,7 @@ class SyncMachine:
         self._granted_until = now + GRANT_MS  # the previous process may have granted a lease
         self._stepped_down_at = now - CLAIM_DELAY_MS
         self._master_changed_at = now
+        self._learned_at = now - MASTER_POLL_MS
         self._polled_at = now - REPLICA_POLL_MS
         self._proposer = self._make_proposer()
         if loaded[1] < state.min_offset:
@@ -228,6 +229,11 @@ class SyncMachine:
     def count_voters(self, now: int) -> int:
         """Return how many of the record's voters have answered recently."""
         return self._proposer.count_voters(now - 2 * self._poll_interval() - STALL_MS)
+
+    def has_quorum(self, now: int) -> bool:
+        """Return whether most voters have answered recently, or have just decided the record."""
+        voters = 0 if self.record is None else len(self.record.voters)
+        return 2 * self.count_voters(now) > voters or now - self._learned_at < MASTER_POLL_MS
 
     def _has_voters(self) -> bool:
         return self.record is not None and 2 * self.count_voters(self._now) > len(
@@ -476,6 +482,7 @@ class SyncMachine:
         is_own = record == self._proposer.own
         is_mine = record.master is not None and record.master.run == self.run
         self.state.record = record
+        self._learned_at = self._now
         self._proposer = self._make_proposer()
         self._polled_at = self._now - REPLICA_POLL_MS  # tell the sentinels
         if old is None or old.master_epoch != record.master_epoch:
