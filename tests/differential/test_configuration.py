@@ -38,6 +38,9 @@ OWN = {
     "cluster-announce-for",
     *("cluster", "router-port", "router-timeout", "router-split"),
     "router-patience",  # retired: ok
+    *("sync-replication", "min-sync-replicas", "sync-eligible", "sync-replica-timeout"),
+    *("sync-sentinels", "sync-sentinel-user", "sync-sentinel-pass"),
+    *("sync-master-name", "sync-state-file"),
 }
 HIDDEN = (
     *("key-load-delay", "rdb-key-save-delay", "loading-process-events-interval-bytes"),

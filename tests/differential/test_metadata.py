@@ -206,6 +206,8 @@ DOCS_CHANGED: Final[frozenset[bytes]] = frozenset(
         *(b"command|getkeys", b"command|getkeysandflags"),
         # Deprecated.
         b"quit",
+        # Our ACCEPT-LOSS.
+        b"failover",
         # NO ONE of Valkey 9, TIMEOUT of Valkey 8.
         *(b"cluster|replicate", b"cluster|setslot"),
         # The operations of 8.2.

@@ -181,6 +181,7 @@ PING x
 """.strip().splitlines()
 # The commands for clusters, which Redis's sentinels do not monitor.
 CLUSTERS: Final = {"CLUSTER", "CLUSTERS", "MONITOR-CLUSTER"}
+IN_SYNC_SETS: Final = {"SYNC-FORGET", "SYNC-SETS", "SYNC-VOTE"}
 VALKEY: Final = {"PRIMARY", "PRIMARIES", "GET-PRIMARY-ADDR-BY-NAME", "IS-PRIMARY-DOWN-BY-ADDR"}
 # Events that the steps cause at once.
 TOLD: Final = {b"+monitor", b"-monitor", b"+set", b"+new-epoch", b"+vote-for-leader"}
@@ -341,7 +342,7 @@ def test_commands_that_there_are(pair: Pair) -> None:
     assert not {name for name in missing if not name.startswith("acl")}
     more = {name for name in names["ours"] - names["real"] if not name.startswith("sentinel|")}
     assert more == {"client|capa", "client|no-touch", "client|setinfo", "quit", "reset"}
-    subcommands = {f"sentinel|{name.lower()}" for name in CLUSTERS | VALKEY}
+    subcommands = {f"sentinel|{name.lower()}" for name in CLUSTERS | IN_SYNC_SETS | VALKEY}
     assert names["ours"] - names["real"] - more == subcommands
 
 
@@ -380,7 +381,7 @@ def test_help_names_the_same_commands(pair: Pair) -> None:
         assert isinstance(reply, list)
         texts = [render(line).removeprefix("+") for line in reply]
         lines[kind] = {text.split(" ")[0] for text in texts if not text.startswith(" ")}
-    assert lines["ours"] - CLUSTERS == lines["real"]
+    assert lines["ours"] - CLUSTERS - IN_SYNC_SETS == lines["real"]
 
 
 def test_sections_of_info(pair: Pair) -> None:
