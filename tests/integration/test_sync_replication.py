@@ -160,10 +160,14 @@ def test_a_master_that_cannot_remove_a_replica_fails_what_waits(group: Sentinels
     master.call("SET", "large", "x" * 100_000)
     with Client(master) as writer, Client(master) as reader:
         with suspended(replica, *group.sentinels[1:]):
-            send_and_see_held(master, writer, ["INCR", "k"], ["GET", "large"], ["ECHO", "kept"])
+            send_and_see_held(master, writer, ["STRLEN", "large"])
+            writer.send_raw(
+                encode(["INCR", "k"]) + encode(["GET", "large"]) + encode(["ECHO", "kept"])
+            )
+            wait_until(lambda: "cmd=echo" in str(master.call("CLIENT", "LIST")), "ECHO")
             send_and_see_held(master, reader, ["GET", "k"])
             master.call("CONFIG", "SET", "sync-replica-timeout", 100)
-            assert [code(writer.read()), code(writer.read())] == [b"UNCONFIRMED"] * 2
+            assert [code(writer.read()) for _ in range(3)] == [b"UNCONFIRMED"] * 3
             assert writer.read() == b"kept"
             assert code(reader.read()) == b"READONLY"
             assert reader.read_rest() == b""

@@ -104,7 +104,7 @@ class ReplyQueue(Confirmer):
             marks.clear()
             return
         if commit is None or marks.combined & ACCESS_UNCONFIRMED:
-            self._fail(HeldReplies(session, 0, 0))
+            self._fail_all([HeldReplies(session, 0, 0)])
             return
         if marks.combined & ACCESS_MESSAGE and self._engine.suspension.is_active:
             # MONITOR shows requests, not their effects, and is how an endless script is found.
@@ -210,11 +210,11 @@ class ReplyQueue(Confirmer):
 
     def fail_older(self, time: int) -> bool:
         """Replace the replies that have waited since before ``time``. Return whether any had."""
-        has_failed = False
+        expired: list[HeldReplies] = []
         while self.held and self.held[0].time < time:
-            self._fail(self.held.popleft())
-            has_failed = True
-        return has_failed
+            expired.append(self.held.popleft())
+        self._fail_all(expired)
+        return bool(expired)
 
     def fail_uncommitted(self) -> None:
         """Send the replies that are committed, and replace all others."""
@@ -236,11 +236,17 @@ class ReplyQueue(Confirmer):
         waiting = [*self.held, *self._behind_script]
         self.held = deque([each for each in self.held if not each.access & access])
         self._behind_script = [each for each in self._behind_script if not each.access & access]
-        for replies in waiting:
-            if replies.access & access:
-                self._fail(replies)
+        self._fail_all([each for each in waiting if each.access & access])
 
-    def _fail(self, held: HeldReplies) -> None:
+    def _fail_all(self, failing: list[HeldReplies]) -> None:
+        if failing:
+            # A client's pipeline may span several batches.
+            waiting = [*failing, *self.held]
+            writers = {each.batch.promises for each in waiting if each.access & ACCESS_WRITE}
+            for held in failing:
+                self._fail(held, held.batch.promises in writers)
+
+    def _fail(self, held: HeldReplies, has_written: bool) -> None:
         session = held.batch.promises.session
         replies = held.batch.replies
         for access, start, end in held.runs:
@@ -252,14 +258,14 @@ class ReplyQueue(Confirmer):
                     replies[at] = b""
                     session.closing = True
                 elif access != ACCESS_READ or not replies[at].startswith(REDIRECTIONS):
-                    error = self._choose_error(session, held.access)
+                    error = self._choose_error(session, has_written)
                     replies[at : at + length] = [encode_error(error.text), b"", b""][:length]
                     self._engine.statistics.count_error(error.text)
                 at += length
         held.batch.fulfill(SUPPRESSED, b"")
 
-    def _choose_error(self, session: Session, access: int) -> Error:
-        if access & ACCESS_WRITE:
+    def _choose_error(self, session: Session, has_written: bool) -> Error:
+        if has_written:
             # Also for the reads: after a refusal, some clients send the whole pipeline again.
             self.unconfirmed += 1
             return UNCONFIRMED
