@@ -374,6 +374,8 @@ class AppendOnlyFile(Component):
         log.notice(f"Creating AOF incr file {name} on background rewrite")
         if manifest is not None:
             # Only the last file of a log may be truncated, so this one must be complete on disk.
+            if self._config.boolean("sync-replication"):
+                self.writer.make_durable()  # unlike the next call, this remembers a failure
             self.writer.sync_now()
             if not self.directory.persist(manifest):
                 files.close(descriptor)
