@@ -158,8 +158,9 @@ def test_a_write_without_enough_copies_is_not_acknowledged(
 def test_a_master_that_cannot_remove_a_replica_fails_what_waits(group: Sentinels) -> None:
     master, (replica,) = group.master, group.replicas
     master.call("SET", "large", "x" * 100_000)
-    with Client(master) as writer, Client(master) as reader:
+    with Client(master) as first, Client(master) as writer, Client(master) as reader:
         with suspended(replica, *group.sentinels[1:]):
+            send_and_see_held(master, first, ["INCR", "other"])
             send_and_see_held(master, writer, ["STRLEN", "large"])
             writer.send_raw(
                 encode(["INCR", "k"]) + encode(["GET", "large"]) + encode(["ECHO", "kept"])
