@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import sys
 from pathlib import Path
 
 from sentrio.node.system.files import Files
@@ -23,17 +24,17 @@ class FaultyFiles(Files):
 
     def __init__(self) -> None:
         self.calls: dict[str, int] = {}
-        self.faults: dict[str, tuple[int, int]] = {}
+        self.faults: dict[str, tuple[int, range]] = {}
         self.room: int | None = None
 
     def fill(self, room: int) -> None:
         """Leave space for only ``room`` more bytes on the disk."""
         self.room = room
 
-    def fail(self, method: str, number: int, at: int = 1) -> None:
-        """Raise OSError(``number``) in the ``at``-th call of a method and in all later ones."""
+    def fail(self, method: str, number: int, at: int = 1, times: int = sys.maxsize) -> None:
+        """Raise OSError(``number``) in ``times`` calls of a method, from the ``at``-th on."""
         self.calls.clear()
-        self.faults[method] = (number, at)
+        self.faults[method] = (number, range(at, at + times))
 
     def heal(self) -> None:
         """End all faults."""
@@ -43,8 +44,8 @@ class FaultyFiles(Files):
 
     def _pass(self, method: str) -> None:
         count = self.calls[method] = self.calls.get(method, 0) + 1
-        number, at = self.faults.get(method, (0, 0))
-        if number and count >= at:
+        number, failing = self.faults.get(method, (0, range(0)))
+        if number and count in failing:
             raise OSError(number, os.strerror(number))
 
     def open(self, path: str) -> int:

@@ -274,20 +274,12 @@ def test_a_sync_that_fails_refuses_writes_until_one_succeeds(fixture: LoggedNode
     assert fixture.aof.directory.manifest.base_sequence == 2
 
 
-def test_a_sync_that_fails_as_a_rewrite_begins_confirms_nothing(
-    fixture: LoggedNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_sync_that_fails_as_a_rewrite_begins_confirms_nothing(fixture: LoggedNode) -> None:
     """The only member of an in-sync set replies when its changes are durable."""
     fixture.node.config.adopt("sync-replication", True)
     fixture.batch("SET a 1")
-    with monkeypatch.context() as patch:
-
-        def fail_once(descriptor: int) -> None:
-            patch.undo()
-            raise OSError(errno.EIO, "Input/output error")
-
-        patch.setattr(fixture.files, "fdatasync", fail_once)
-        assert fixture.client("BGREWRITEAOF") == STARTED
+    fixture.files.fail("fdatasync", errno.EIO, times=1)
+    assert fixture.client("BGREWRITEAOF") == STARTED
     assert not fixture.aof.writer.make_durable()
 
 
