@@ -160,7 +160,7 @@ SYNC_METHOD = (
     "without append-only files, in {rounds} rounds of about {seconds:g} s each; medians. The rows "
     "`with it and without` alternate `sync-replication` on the same processes, under "
     "redis-benchmark. The rows with WAIT compare it with a master and a replica of the other "
-    "server, to which a client in Python sends `WAIT 1 0` together with each SET. All processes "
+    "server, to which a client in Python sends `WAIT 1 0` for each SET. All processes "
     "share the machine's cores."
 )
 

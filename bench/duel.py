@@ -50,7 +50,8 @@ class Duel:
             return f"{sign} {self.limit:,.0f} {self.unit}"
         if self.added:
             return f"{sign} Redis + {self.limit:g} {self.unit}"
-        return f"{sign} {self.limit:.2f}" if self.least else f"{sign} {self.limit:.1f}"
+        digits = 2 if self.least or round(self.limit, 1) != self.limit else 1
+        return f"{sign} {self.limit:.{digits}f}"
 
     def as_dict(self) -> dict[str, Any]:
         """Return the figure for JSON."""

@@ -48,9 +48,7 @@ def examine_sync_replication(
         _switch(group, is_on=True)
         for setting in (ALL_CLIENTS, PIPELINE):
             tell(f"WAIT, {setting.name}")
-            duels.append(
-                _compare_with_wait(group.nodes[0], waiting.nodes[0], setting, rounds, seconds)
-            )
+            duels += _compare_with_wait(group.nodes[0], waiting.nodes[0], setting, rounds, seconds)
     return duels
 
 
@@ -86,46 +84,61 @@ def _compare_writes(on: Figures, off: Figures, setting: Setting) -> Duel:
 
 def _compare_with_wait(
     ours: ServerProcess, theirs: ServerProcess, setting: Setting, rounds: int, seconds: float
-) -> Duel:
-    """Compare writes that a replica has confirmed. WAIT is sent with its SET, which favours it."""
+) -> list[Duel]:
+    """Compare writes that a replica has confirmed, for both ways of sending WAIT."""
+    write = (encode(["SET", "key", "xxx"]), b"+OK\r\n")
+    wait = (encode(["WAIT", 1, 0]), b":1\r\n")
+    together = (write[0] + wait[0], write[1] + wait[1])
+    loads = {"": (ours, [write]), "sent with the SET": (theirs, [together])}
+    if setting.pipeline == 1:
+        loads["sent after its reply"] = (theirs, [write, wait])
 
-    def measure(server: ServerProcess) -> float:
-        if server is ours:
-            return _count_writes(server, setting, b"", b"", seconds)
-        return _count_writes(server, setting, encode(["WAIT", 1, 0]), b":1\r\n", seconds)
+    def measure(name: str) -> float:
+        return _count_writes(*loads[name], setting, seconds)
 
-    our_rate, their_rate = measure_medians(measure, (ours, theirs), rounds)
-    name = f"SET with it, and SET with WAIT 1, {setting.name}"
-    return Duel(name, "/s", our_rate, their_rate, MIN_FACTOR_OVER_WAIT, least=True)
+    our_rate, *rates = measure_medians(measure, list(loads), rounds)
+    return [
+        Duel(
+            f"SET with it, and with WAIT 1 {name}, {setting.name}",
+            "/s",
+            our_rate,
+            rate,
+            MIN_FACTOR_OVER_WAIT,
+            least=True,
+        )
+        for name, rate in zip(list(loads)[1:], rates, strict=True)
+    ]
 
 
 def _count_writes(
-    server: ServerProcess, setting: Setting, wait: bytes, wait_reply: bytes, seconds: float
+    server: ServerProcess, steps: list[tuple[bytes, bytes]], setting: Setting, seconds: float
 ) -> float:
-    """Return the writes per second. redis-benchmark cannot send two commands in turn."""
-    expected = (b"+OK\r\n" + wait_reply) * setting.pipeline
+    """Return the writes per second, for a write that takes these (request, reply) round trips.
+
+    redis-benchmark cannot send two commands in turn.
+    """
+    steps = [(request * setting.pipeline, reply * setting.pipeline) for request, reply in steps]
     with ExitStack() as stack:
         poller = stack.enter_context(select.epoll())
-        clients: dict[int, tuple[socket.socket, bytes, bytearray]] = {}
-        for number in range(setting.clients):
+        clients: dict[int, tuple[socket.socket, bytearray]] = {}
+        for _ in range(setting.clients):
             sock = stack.enter_context(socket.create_connection(server.address))
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            keys = [f"key:{number}:{index}" for index in range(setting.pipeline)]
-            request = b"".join(encode(["SET", key, "xxx"]) + wait for key in keys)
-            clients[sock.fileno()] = (sock, request, bytearray())
+            clients[sock.fileno()] = (sock, bytearray())
             poller.register(sock, select.EPOLLIN)
+        completed = dict.fromkeys(clients, 0)  # round trips
         began = time.perf_counter()
-        for sock, request, _ in clients.values():
-            sock.sendall(request)
-        batches = 0
+        for sock, _ in clients.values():
+            sock.sendall(steps[0][0])
         while (elapsed := time.perf_counter() - began) < seconds:
             for descriptor, _ in poller.poll(seconds):
-                sock, request, received = clients[descriptor]
+                sock, received = clients[descriptor]
                 received += sock.recv(4096)
+                expected = steps[completed[descriptor] % len(steps)][1]
                 if received == expected:
                     received.clear()
-                    batches += 1
-                    sock.sendall(request)
+                    completed[descriptor] += 1
+                    sock.sendall(steps[completed[descriptor] % len(steps)][0])
                 elif not received or not expected.startswith(received):
                     raise RuntimeError(f"{server.name} replied {bytes(received)!r}")
-    return batches * setting.pipeline / elapsed
+    return sum(completed.values()) / len(steps) * setting.pipeline / elapsed
