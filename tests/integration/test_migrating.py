@@ -115,8 +115,8 @@ def test_there_and_back_while_somebody_writes(pair: tuple[ServerProcess, ServerP
     with Writer([redis, sentrio]) as writer:
         writer.await_more()
         hand_over(redis, sentrio)
-        moves = writer.moves
         writer.await_more()
+        moves = writer.moves
         hand_over(sentrio, redis)
         writer.await_more()
         assert writer.moves > moves > 0
