@@ -9,6 +9,7 @@ import os
 import random
 import subprocess
 import sys
+from functools import partial
 
 import pytest
 
@@ -216,14 +217,15 @@ def test_the_workload_finds_a_held_write_that_outlives_its_client(
 
 
 def test_the_workload_finds_that_synchronous_replication_is_off() -> None:
-    def make(simulation: Simulation) -> SyncWorkload:
-        deployment = SyncMonitored(simulation, random.Random(1), "always")
+    def make(seed: int, simulation: Simulation) -> SyncWorkload:
+        # The fault draws from this source whether to pause writes, which then cannot be lost.
+        deployment = SyncMonitored(simulation, random.Random(seed), "always")
         deployment.is_switched_on = False
         return SyncWorkload(deployment)
 
     def partition_until_broken() -> None:
         for seed in range(1, 10):
-            run_workload(seed, None, make, [["isolate master"]])
+            run_workload(seed, None, partial(make, seed), [["isolate master"]])
 
     with pytest.raises(Broken, match=r"is lost|is stale|rolled back|but the reply was"):
         partition_until_broken()
