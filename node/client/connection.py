@@ -146,7 +146,7 @@ class AsyncConnection:
             self.close()
             if isinstance(error, trio.TooSlowError):
                 fault = f"no {what} within {timeout:g} s"
-            elif isinstance(error, trio.BrokenResourceError):
+            elif isinstance(error, trio.BrokenResourceError | trio.ClosedResourceError):
                 fault = str(error)
             elif isinstance(error, OSError) and not isinstance(error, Unreachable):
                 fault = describe_failure(error)
