@@ -223,6 +223,7 @@ class ClusterMode(Component, ClusterDriver):
             for replica in myself.replicas
         )
         has_slots = has_slots or self.shard_log.first_import_at != 0
+        self.sync.set_importing(bool(machine.state.importing))
         self.sync.join_shard(myself.shard, str(address), has_slots, may_be_replaced)
 
     def _take_over(self) -> None:

@@ -121,6 +121,7 @@ class SyncReplication(Component):
         self._name = ""
         self._has_slots = False
         self._may_be_replaced = False
+        self._is_importing = False
 
         server.hub.confirmer = self.replies
         self.replies.is_enabled = self.is_enabled
@@ -182,6 +183,7 @@ class SyncReplication(Component):
             config.integer("min-sync-replicas"),
             has_aof,
             has_aof and writer.policy == ALWAYS and not writer.skip_sync_during_child,
+            self._is_importing,
         )
 
     def _find_address(self) -> str:
@@ -234,6 +236,12 @@ class SyncReplication(Component):
         found = (shard, name, has_slots, may_be_replaced)
         if found != (self._shard, self._name, self._has_slots, self._may_be_replaced):
             self._shard, self._name, self._has_slots, self._may_be_replaced = found
+            self.poke()
+
+    def set_importing(self, is_importing: bool) -> None:
+        """Note whether any slot is being imported key by key. Replies then wait for the disk."""
+        if is_importing != self._is_importing:
+            self._is_importing = is_importing
             self.poke()
 
     def leave_shard(self) -> None:

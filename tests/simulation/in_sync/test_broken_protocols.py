@@ -50,12 +50,12 @@ def forget_grants(patch: pytest.MonkeyPatch) -> None:
 def shrink_before_recording(patch: pytest.MonkeyPatch) -> None:
     """A master stops waiting for a member as soon as it wants to remove it."""
 
-    def update_commit(in_sync: InSyncSet, *, is_open: bool, has_aof: bool) -> None:
+    def update_commit(in_sync: InSyncSet, *, is_open: bool, needs_disk: bool) -> None:
         wanted = in_sync.list_wanted()
         for progress in in_sync.replicas.values():
             progress.is_required = progress.join_offset >= 0 or progress.member in wanted
         required = [progress for progress in in_sync.replicas.values() if progress.is_required]
-        in_sync.commit.configure(required, is_open, has_aof and len(wanted) == 1)
+        in_sync.commit.configure(required, is_open, needs_disk)
 
     patch.setattr(InSyncSet, "update_commit", update_commit)
 
@@ -63,11 +63,11 @@ def shrink_before_recording(patch: pytest.MonkeyPatch) -> None:
 def propose_before_waiting(patch: pytest.MonkeyPatch) -> None:
     """A master waits for a replica only once it knows that it is a member."""
 
-    def update_commit(in_sync: InSyncSet, *, is_open: bool, has_aof: bool) -> None:
+    def update_commit(in_sync: InSyncSet, *, is_open: bool, needs_disk: bool) -> None:
         for run, progress in in_sync.replicas.items():
             progress.is_required = progress.join_offset >= 0 or in_sync.is_listed(run)
         required = [in_sync.replicas[member.run] for member in in_sync.record.members[1:]]
-        in_sync.commit.configure(required, is_open, has_aof and in_sync.may_be_alone)
+        in_sync.commit.configure(required, is_open, needs_disk)
 
     patch.setattr(InSyncSet, "update_commit", update_commit)
 

@@ -150,9 +150,9 @@ class InSyncSet:
         self.record = record
         self.proposed = None
 
-    def update_commit(self, *, is_open: bool, has_aof: bool) -> None:
+    def update_commit(self, *, is_open: bool, needs_disk: bool) -> None:
         """Make replies wait for the members, for those that are joining, and perhaps the disk."""
         for run, progress in self.replicas.items():
             progress.is_required = progress.join_offset >= 0 or self.is_listed(run)
         required = [progress for progress in self.replicas.values() if progress.is_required]
-        self.commit.configure(required, is_open, has_aof and self.may_be_alone)
+        self.commit.configure(required, is_open, needs_disk)

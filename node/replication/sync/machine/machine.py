@@ -85,6 +85,7 @@ class SyncSettings:
     min_replicas: int = 0
     has_aof: bool = False
     syncs_always: bool = False
+    is_importing: bool = False  # another node deletes the keys that this one acknowledges
 
 
 @dataclass(frozen=True, slots=True)
@@ -316,7 +317,11 @@ class SyncMachine:
         runs = (self.run,) if listed is None else (self.run, listed.run)
         history, offset = self._driver.position()
         self.state.shutdown = CleanShutdown(history, offset, runs)
-        if self.in_sync is not None and self.in_sync.commit.needs_disk:
+        if (
+            self.in_sync is not None
+            and self.in_sync.commit.needs_disk
+            and self.in_sync.may_be_alone
+        ):
             # Not `offset`: the last sync may have failed.
             self.state.min_offset = max(self.state.min_offset, self.in_sync.commit.offset)
         self._save()
@@ -597,7 +602,9 @@ class SyncMachine:
 
     def _update_commit(self, in_sync: InSyncSet) -> None:
         is_open = self._has_taken_over and self._now >= in_sync.open_at
-        in_sync.update_commit(is_open=is_open, has_aof=self.settings.has_aof)
+        # Imported keys may have been on the source's disk for long, and must not become less safe.
+        needs_disk = self.settings.has_aof and (in_sync.may_be_alone or self.settings.is_importing)
+        in_sync.update_commit(is_open=is_open, needs_disk=needs_disk)
 
     def _poll_interval(self) -> int:
         """Return the milliseconds between two requests to the sentinels. 0: none are needed."""
