@@ -30,7 +30,8 @@ class InstanceDiscovery:
         address = machine.locate(host, port)
         if address is None:
             return None
-        for known in master.replicas.values():
+        # A stale announcement may name the master's own address, which would be pointed to itself.
+        for known in (master, *master.replicas.values()):
             if known.address.is_same(address):
                 return None
         try:

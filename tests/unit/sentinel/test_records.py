@@ -103,6 +103,16 @@ def test_a_replica_is_discovered_when_it_joins_the_set() -> None:
     assert list(stage.master.replicas) == [f"{IP}:1001"]
 
 
+def test_a_master_is_not_made_a_replica_of_itself() -> None:
+    """A replica may announce an address that the master has taken over since."""
+    stage = SyncStage()
+    stage.infos[MASTER] = master_info(MASTER, MASTER) + sync_info("serving", 3)
+    store_record(stage, SHARD, 3, 1, MASTER, 1001)
+    stage.run(1000)
+    assert not stage.master.replicas
+    assert f"SLAVEOF {IP} {MASTER}" not in stage.take_commands(MASTER)
+
+
 # Clusters.
 
 SHARD_ID = "5" * 40
