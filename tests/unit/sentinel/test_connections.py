@@ -106,9 +106,17 @@ class Scene:
     async def received(self, end: Stream) -> bytes:
         """Return the data that have arrived at the other end."""
         await trio.testing.wait_all_tasks_blocked()
-        with trio.move_on_after(0.02):
-            return bytes(await end.receive_some(100_000))
-        return b""
+        data = bytearray()
+
+        async def read() -> None:
+            data.extend(await end.receive_some(100_000))
+
+        # No timeout: on a busy machine, it could expire before the read begins.
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(read)
+            await trio.testing.wait_all_tasks_blocked()
+            nursery.cancel_scope.cancel()
+        return bytes(data)
 
     async def say(self, end: Stream, data: bytes) -> None:
         await end.send_all(data)
