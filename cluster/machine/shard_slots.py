@@ -74,7 +74,11 @@ class OwnershipAnswer:
 
 
 class ShardDriver:
-    """The interface to synchronous replication. This base class stands for a node without it."""
+    """The interface to synchronous replication, implemented by `cluster.mode.shard_log.ShardLog`.
+
+    This base class stands for a node without synchronous replication. Such a node is in no record,
+    so it never reaches the methods that raise NotImplementedError.
+    """
 
     def membership(self) -> Membership:
         """Return this node's place in the record."""

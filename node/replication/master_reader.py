@@ -45,9 +45,9 @@ class MasterReader:
 
     ``on_receive`` is called with the size of each chunk, and ``feed`` with the bytes that were
     applied. ``on_halt`` is called when reading stops because of a pause or a failure, but not after
-    :meth:`end`. ``on_getack`` sends an acknowledgement over the given socket, and is told whether
-    the master has requested it. ``on_frame`` is called with each frame of synchronous replication,
-    after the chunk that it was in.
+    :meth:`end`. ``on_getack`` sends an acknowledgement over the given socket; its second argument
+    is true if the master requested one. ``on_frame`` is called with each frame of synchronous
+    replication, after the chunk that contained it.
     """
 
     __slots__ = (

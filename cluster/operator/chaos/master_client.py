@@ -65,7 +65,7 @@ class MasterClient(abc.ABC):
     async def call(
         self, shard: int, requests: Sequence[Request], extra_timeout: float = 0.0
     ) -> tuple[Address, list[Reply]]:
-        """Send a pipeline for the keys of one shard. Return who has replied, and the replies.
+        """Send a pipeline for the keys of one shard. Return the node's address and its replies.
 
         The first reply determines the outcome. Raises NotExecuted if it is one of the `REFUSALS` or
         no node could be reached, and OutcomeUnknown if it is another error or does not arrive.

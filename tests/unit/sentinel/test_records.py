@@ -1,4 +1,4 @@
-"""The sentinel follows the record of a shard, whoever has changed it."""
+"""The sentinel follows changes to the record of a shard, including those it did not request."""
 
 from __future__ import annotations
 

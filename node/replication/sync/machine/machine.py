@@ -1,7 +1,7 @@
 """One node's part in synchronous replication: when it is promoted, follows, and steps down.
 
-A node is the master only by a record that it has proposed in its current run. So each promotion is
-a compare-and-set, whoever asks for it, and so is the return of a master that has restarted.
+A node is the master only by a record that it has proposed in its current run. Every promotion is
+therefore a compare-and-set. A restarted master needs one too before it serves again.
 
 Sentinels and operators ask for promotions. A node asks by itself only if no other would:
 
