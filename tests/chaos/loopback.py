@@ -31,8 +31,7 @@ class Host(ServerProcess):
         super().__init__([*SENTRIO, program], name=name)
         self.host = host
         self.port = platform.inner_ports[platform.port]
-        if program != "router":
-            self.directives += ["--bind-source-addr", host]
+        self._is_router = program == "router"
         if program == "node":
             self.directives += [
                 *("--cluster-port", str(platform.inner_ports[platform.bus_port])),
@@ -44,6 +43,8 @@ class Host(ServerProcess):
     def build_command(self) -> list[str]:
         """Return the command line, which leaves persistence to the workload's file."""
         options = ["--port", str(self.port), "--bind", self.host, "--dir", str(self.folder)]
+        if not self._is_router:
+            options += ["--bind-source-addr", self.host]  # faults change the host between two runs
         return [*self.command, str(self.folder / CONFIG_FILE), *options, *self.directives]
 
     def start(self, timeout: float = 0.0) -> Self:
