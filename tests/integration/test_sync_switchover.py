@@ -6,9 +6,10 @@ The steps are those of `docs/operations.md`.
 from __future__ import annotations
 
 import signal
+import subprocess
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import pytest
 import redis
@@ -27,6 +28,7 @@ from sentrio.testing import (
     free_port_range,
     wait_until,
 )
+from sentrio.testing.group import PERIODS
 from sentrio.testing.in_sync import make_directives
 from tests.background import Background
 from tests.local_clusters import up
@@ -34,6 +36,22 @@ from tests.suites import long
 from tests.wire import Client, info
 
 Group = Sentinels | Cluster
+
+FORMER_COMMIT: Final = "40bc2ec0"
+"""One of the last before synchronous replication."""
+
+
+@pytest.fixture(scope="module")
+def former(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
+    """Return the words before a command of ours that make it run the code of FORMER_COMMIT."""
+    archive = subprocess.run(
+        ["git", "archive", FORMER_COMMIT], cwd=Path(__file__).parents[2], capture_output=True
+    )
+    if archive.returncode:
+        pytest.skip(f"needs the history of the repository, back to {FORMER_COMMIT}")
+    folder = tmp_path_factory.mktemp("former")
+    subprocess.run(["tar", "-x"], cwd=folder, input=archive.stdout, check=True)
+    return ["env", f"PYTHONPATH={folder}", "SENTRIO_PURE=1"]
 
 
 class Writer(Background):
@@ -75,6 +93,25 @@ def edit_config(group: Group, node: ServerProcess) -> None:
     node.configure(*(f'{name} "{value}"' for name, value in directives.items()))
 
 
+def hand_over(group: Group) -> None:
+    """Let the master and its replica change places, without losing a write."""
+    if isinstance(group, Cluster):
+        group.failover("a")
+        return
+    old = group.master
+    group.sentinels[0].call("SENTINEL", "FAILOVER", group.service, "COORDINATED")
+    wait_until(lambda: group.master is not old, "a new master")
+    group.wait_until_whole()
+
+
+def remove_sync_lines(server: ServerProcess) -> None:
+    """Remove what an older version does not know from a stopped server's config file."""
+    file = server.configure()
+    lines = file.read_text().splitlines(keepends=True)
+    unknown = ("sync-", "min-sync-", "sentinel sync-")
+    file.write_text("".join(line for line in lines if not line.startswith(unknown)))
+
+
 @pytest.mark.parametrize(
     ("kind", "restarts"),
     [(Sentinels, True), long(Cluster, False), long(Sentinels, False), long(Cluster, True)],
@@ -94,7 +131,7 @@ def test_one_process_at_a_time(kind: type[Group], restarts: bool) -> None:
                     switch_on(group, node)
                 else:
                     if node is old:
-                        group.failover() if isinstance(group, Sentinels) else group.failover("a")
+                        hand_over(group)
                     edit_config(group, node)
                     node.restart()
                 group.wait_until_whole()
@@ -107,6 +144,63 @@ def test_one_process_at_a_time(kind: type[Group], restarts: bool) -> None:
             writer.wait_for_more()
         found = set(map(int, find_master(group).call("SMEMBERS", "numbers")))
         assert set(writer.acknowledged) - found == set()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", [Sentinels, Cluster])
+def test_upgrade_from_an_older_version_and_back(kind: type[Group], former: list[str]) -> None:
+    with kind.of([[*former, *NODE]] * 2, "--appendonly", "yes") as group:
+        if isinstance(group, Cluster):
+            group.form(1, {1: 0})
+        else:
+            group.form()
+        group.monitor([[*former, *SENTINEL]] * 3, periods=PERIODS)
+        old, new = group.nodes
+        assert old.call("CONFIG", "GET", "sync-replication") == []
+        with Writer(group.client()) as writer:
+            for server in (*group.sentinels, new, old):
+                writer.wait_for_more()
+                if server is old:
+                    hand_over(group)
+                server.terminate()
+                del server.command[: len(former)]
+                if server in group.nodes:
+                    edit_config(group, server)
+                server.start()
+                group.wait_until_whole()
+            assert new.info()["sync_guarantee"] == "replicas"
+            new.kill()
+            group.wait_until_whole()
+            writer.wait_for_more()
+            new.start()
+            group.wait_until_whole()
+
+            for node in (old, new):
+                node.call("CONFIG", "SET", "sync-replication", "no")
+            for server in (new, old, *group.sentinels):
+                writer.wait_for_more()
+                if server is old:
+                    hand_over(group)
+                server.terminate()
+                server.command[:0] = former
+                remove_sync_lines(server)
+                server.start()
+                group.wait_until_whole()
+            writer.wait_for_more()
+        assert set(writer.acknowledged) - set(map(int, new.call("SMEMBERS", "numbers"))) == set()
+
+
+@pytest.mark.long
+def test_a_folder_of_an_older_sentrio_up(former: list[str], tmp_path: Path) -> None:
+    port = free_port_range(2)
+    words = ("--shards", "1", "--router", "no")
+    for number, (before, guarantee) in enumerate([(former, None), ([], "replicas")]):
+        with up("", port, tmp_path / "cluster", *words, before=before) as run:
+            run.wait_for("The cluster is ready")
+            with Client(("127.0.0.1", port)) as master:
+                assert info(master, "replication").get("sync_guarantee") == guarantee
+                assert master("INCR", "starts") == number + 1
+            assert run.end(signal.SIGTERM) == 0
 
 
 def test_a_replaced_master_does_not_begin_the_set_from_its_old_files() -> None:
