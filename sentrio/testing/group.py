@@ -44,7 +44,7 @@ SERVICE: Final = "sentrio"
 """The name under which sentinels know the master or the cluster."""
 POLL_INTERVAL: Final = 0.005
 MAX_POLL_INTERVAL: Final = 0.05
-DOWN_AFTER_MS: Final = 1000
+DOWN_AFTER_MS: Final = 2000
 FAILOVER_TIMEOUT_MS: Final = 10_000
 PERIODS: Final = {"info-period": 500, "publish-period": 200}
 """The intervals at which fixture sentinels send INFO and hello messages, in
