@@ -20,7 +20,7 @@ TARGET: Final = Path(__file__).resolve().parents[1] / "failover.svg"
 TITLE: Final = "sentrio up: a master is killed, and its replica takes over"
 COLUMNS: Final = 100
 ROWS: Final = 24
-FIRST_PORT: Final = 7000
+ROUTER_PORT: Final = 6379
 VICTIM: Final = 7001
 BEFORE: Final = 4.0  # seconds that are shown before the kill, and after it
 AFTER: Final = 7.0
@@ -79,7 +79,7 @@ def main() -> None:
         terminal = Terminal([*command, "up"], Path(folder), COLUMNS, ROWS)
         try:
             wait_for_cluster(terminal)
-            writer = Writer(FIRST_PORT)
+            writer = Writer(ROUTER_PORT)
             writer.start()
             terminal.run(2.0)
             recording = Recording(terminal)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 import time
 
-from redis.cluster import RedisCluster
+from redis import Redis
 from redis.exceptions import RedisError
 
 
@@ -19,7 +19,7 @@ class Writer(threading.Thread):
         super().__init__()
         self.acknowledged = 0
         self.longest_wait = 0.0
-        self._db = RedisCluster(host="127.0.0.1", port=port)
+        self._db = Redis(host="127.0.0.1", port=port)
         self._stopping = False
 
     def run(self) -> None:
