@@ -37,6 +37,7 @@ from tests.wire import Client, info
 
 Group = Sentinels | Cluster
 
+ROOT: Final = Path(__file__).parents[2]
 FORMER_COMMIT: Final = "40bc2ec0"
 """One of the last before synchronous replication."""
 
@@ -44,9 +45,8 @@ FORMER_COMMIT: Final = "40bc2ec0"
 @pytest.fixture(scope="module")
 def former(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
     """Return the words before a command of ours that make it run the code of FORMER_COMMIT."""
-    archive = subprocess.run(
-        ["git", "archive", FORMER_COMMIT], cwd=Path(__file__).parents[2], capture_output=True
-    )
+    command = ["git", "archive", FORMER_COMMIT]
+    archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
         pytest.skip(f"needs the history of the repository, back to {FORMER_COMMIT}")
     folder = tmp_path_factory.mktemp("former")
