@@ -1,8 +1,4 @@
-"""Connects the slot table (:mod:`sentrio.cluster.machine.shard_slots`) with the replicated log.
-
-An entry is logged as ``ECHO sentrio-slots:<entry>``, which Redis and Valkey execute without effect,
-from a master as well as from an append-only file. Snapshots have the table as an auxiliary field.
-"""
+"""Connects the slot table (:mod:`sentrio.cluster.machine.shard_slots`) with the replicated log."""
 
 from __future__ import annotations
 
@@ -24,7 +20,6 @@ from sentrio.cluster.mode.migration.dialer import MigrationDialer, Rejected
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.reply_marks import ACCESS_READ, ACCESS_WRITE
-from sentrio.node.persistence.dataset import SLOT_TABLE
 from sentrio.node.protocol.resp import Reply, ReplyError
 from sentrio.node.replication.sync.availability import SyncState
 from sentrio.node.replication.sync.confirmation import await_commit
@@ -37,7 +32,7 @@ if TYPE_CHECKING:
     from sentrio.node.engine.session import Session
     from sentrio.node.server.server import Server
 
-ENTRY_PREFIX: Final = SLOT_TABLE + b":"
+SLOT_TABLE: Final = b"sentrio-slots"
 MAX_PREPARATION_MS: Final = 1_500  # for a first import; less than its source or a tool waits
 NOT_RECORDED: Final = (
     b"TRYAGAIN This node is not the recorded master of its shard. See sync_state in INFO."
@@ -45,7 +40,7 @@ NOT_RECORDED: Final = (
 
 
 class ShardLog(Component, ShardDriver):
-    """The driver of :class:`ShardSlots`."""
+    """The driver of :class:`ShardSlots`, and its table as a :class:`LoggedState`."""
 
     def __init__(self, server: Server, cluster: ClusterMode, node: NodeComponents) -> None:
         super().__init__(server.engine)
@@ -56,8 +51,7 @@ class ShardLog(Component, ShardDriver):
         self._sync = sync = node.replication.sync
         self._dialer = MigrationDialer(server, cluster)
         self._nursery: trio.Nursery | None = None
-        node.loading.on_file.append(self._load)
-        self.engine.keyspace.dump_slot_table = self._dump
+        self.engine.keyspace.logged_states[SLOT_TABLE] = self
         sync.on_take_over.append(self._begin)
         sync.on_event.append(self._check_role)
         sync.bindings.append(lambda: self._shard.is_bound)
@@ -65,18 +59,6 @@ class ShardLog(Component, ShardDriver):
     @property
     def _shard(self) -> ShardSlots:
         return self._cluster.machine.shard
-
-    def installed(self) -> None:
-        command = self.engine.table.commands[b"echo"]
-        echo = command.handler
-
-        def replay(ctx: Session, argv: list[bytes]) -> Reply:
-            if ctx.is_replaying and argv[1].startswith(ENTRY_PREFIX):
-                self._apply(argv[1].removeprefix(ENTRY_PREFIX))
-                ctx.propagate(*argv)
-            return echo(ctx, argv)
-
-        command.handler = replay
 
     async def run(self) -> None:
         try:
@@ -96,22 +78,22 @@ class ShardLog(Component, ShardDriver):
 
     # The table.
 
-    def _apply(self, entry: bytes) -> None:
+    def replay(self, entry: bytes) -> None:
         try:
             self._shard.table = apply_entry(self._shard.table, entry)
         except ValueError as error:
             self._shard.table = None
             self._server.log.warning(f"The slot table is malformed, and is ignored: {error}")
 
-    def _load(self, aux: dict[bytes, bytes]) -> None:
+    def restore(self, entry: bytes) -> None:
         self._shard.table = None
         if self._sync.is_enabled:
             self._cluster.machine.slot_moves.forget_observed()
-        if SLOT_TABLE in aux and not self._shard.is_serving:
-            self._apply(aux[SLOT_TABLE])
+        if entry and not self._shard.is_serving:
+            self.replay(entry)
         self._shard.record()
 
-    def _dump(self) -> bytes:
+    def dump(self) -> bytes:
         table = self._shard.table
         return b"" if table is None else table.encode()
 
@@ -221,7 +203,7 @@ class ShardLog(Component, ShardDriver):
         return Succession.COMPLETE if old.loss == machine.record.loss else Succession.LOSSY
 
     def append(self, entry: bytes) -> None:
-        self.engine.propagation.log_entry([b"ECHO", ENTRY_PREFIX + entry])
+        self.engine.propagation.log_entry(SLOT_TABLE, entry)
 
     def confirm(self, then: Callable[[], None], *, is_durable: bool = False) -> None:
         if self._nursery is not None:

@@ -21,6 +21,7 @@ from sentrio.node.engine.session import (
 )
 from sentrio.node.keyspace.database import UNCONFIRMED_MASTER, Database
 from sentrio.node.keyspace.keyspace import Keyspace
+from sentrio.node.keyspace.logged_state import encode_entry
 from sentrio.node.keyspace.observer import KeyspaceObserver
 
 if TYPE_CHECKING:
@@ -128,13 +129,15 @@ class Propagation(KeyspaceObserver):
             self._deletions.append((db.index, argv))
         self.settle_background()
 
-    def log_entry(self, argv: list[bytes]) -> None:
-        """Log a request that changes no key, after all changes so far, even within a command."""
+    def log_entry(self, name: bytes, entry: bytes) -> None:
+        """Log a change of a :class:`LoggedState` after all others so far, even within a command."""
+        argv = encode_entry(name, entry)
+        db = max(self._log.selected, 0)  # any database will do, and this one needs no SELECT
         if self._keyspace.pending or self._unit is not None:
-            self._deletions.append((0, argv))
+            self._deletions.append((db, argv))
             self._keyspace.pending = True
         else:
-            self._log.append_one(0, argv)
+            self._log.append_one(db, argv)
 
     def log_message(self, argv: list[bytes]) -> None:
         """Send a request to replicas although it changes no data (PUBLISH).

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
 
 from sentrio.node.keyspace.data_type import TypeRegistry
 from sentrio.node.keyspace.database import Database
@@ -13,6 +12,7 @@ from sentrio.node.keyspace.key_table import (
     ENTRY_MEMORY,
     set_tables_shared,
 )
+from sentrio.node.keyspace.logged_state import LoggedState
 from sentrio.node.keyspace.observer import KeyspaceObserver
 from sentrio.node.keyspace.replacement import clear, exchange, move_to_trash
 from sentrio.node.keyspace.trash import Trash
@@ -55,7 +55,7 @@ class Keyspace:
     __slots__ = (
         "databases",
         "libraries",
-        "dump_slot_table",
+        "logged_states",
         "types",
         "limits",
         "packer",
@@ -126,8 +126,7 @@ class Keyspace:
         # The source texts of function libraries, which are persisted and replicated with the data.
         # The list is never changed, but replaced.
         self.libraries: list[bytes] = []
-        # In a cluster: returns the shard's slot table, which is saved with the data, or b"".
-        self.dump_slot_table: Callable[[], bytes] | None = None
+        self.logged_states: dict[bytes, LoggedState] = {}  # by name
         self.trash = Trash()
         self.statistics = KeyspaceStatistics()
         self.random = random.Random(seed)

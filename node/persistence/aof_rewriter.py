@@ -8,11 +8,11 @@ from collections.abc import Callable
 from sentrio.node.config import Config
 from sentrio.node.keyspace.database import KEYS_PER_BATCH
 from sentrio.node.keyspace.keyspace import Keyspace
+from sentrio.node.keyspace.logged_state import encode_entry
 from sentrio.node.persistence.dataset import (
     AUTOSYNC_BYTES,
     PROGRESS_INTERVAL_KEYS,
-    SLOT_TABLE,
-    dump_slot_table,
+    dump_logged_states,
     find_version,
     make_aux_fields,
     write_dataset,
@@ -45,8 +45,8 @@ def write_commands(
     written = reported = 0
     if timestamp is not None:
         writer.request(encode_timestamp(timestamp))
-    if table := dump_slot_table(keyspace):
-        writer.request(encode_request([b"ECHO", b"%b:%b" % (SLOT_TABLE, table)]))
+    for name, entry in dump_logged_states(keyspace).items():
+        writer.request(encode_request(encode_entry(name, entry)))
     for text in keyspace.libraries:
         writer.request(encode_request([b"FUNCTION", b"LOAD", text]))
     for db in keyspace.databases:

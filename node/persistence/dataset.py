@@ -22,9 +22,6 @@ if TYPE_CHECKING:
 AUTOSYNC_BYTES: Final = 4 << 20
 """Bytes between two incremental syncs of a file (REDIS_AUTOSYNC_BYTES)."""
 
-SLOT_TABLE: Final = b"sentrio-slots"
-"""The auxiliary field with the slot table of a shard that has synchronous replication."""
-
 PROGRESS_INTERVAL_KEYS: Final = 32
 """Keys between two reports of progress."""
 
@@ -38,20 +35,20 @@ def make_aux_fields(keyspace: Keyspace, now: float, base: bool) -> dict[bytes, b
 
     ``now`` is in Unix seconds; ``base`` says that the file is the base of an append-only file.
     """
-    table = dump_slot_table(keyspace)
     return {
         b"redis-ver": REDIS_VERSION.encode(),
         b"redis-bits": b"64",
         b"ctime": b"%d" % int(now),
         b"used-mem": b"%d" % keyspace.used_memory,
         b"aof-base": b"1" if base else b"0",
-        **({SLOT_TABLE: table} if table else {}),
+        **dump_logged_states(keyspace),
     }
 
 
-def dump_slot_table(keyspace: Keyspace) -> bytes:
-    """Return the slot table that belongs to the data, or b"" if there is none."""
-    return b"" if keyspace.dump_slot_table is None else keyspace.dump_slot_table()
+def dump_logged_states(keyspace: Keyspace) -> dict[bytes, bytes]:
+    """Return the entry of each logged state that is not empty, by name."""
+    entries = {name: state.dump() for name, state in keyspace.logged_states.items()}
+    return {name: entry for name, entry in entries.items() if entry}
 
 
 def find_version(keyspace: Keyspace, valkey: bool = False) -> int:

@@ -67,8 +67,6 @@ class Loading(Component):
         # Called with the auxiliary fields of the snapshot loaded at start, before any key is
         # inserted.
         self.on_header: list[Callable[[dict[bytes, bytes]], None]] = []
-        # Called with the auxiliary fields of each snapshot that has been loaded completely.
-        self.on_file: list[Callable[[dict[bytes, bytes]], None]] = []
         # Keys of the last snapshot that were skipped as expired, and that were inserted.
         self.expired = 0
         self.loaded = 0
@@ -287,8 +285,8 @@ class Loading(Component):
     def finish_file(self, reader: RdbReader, inserter: RecordInserter) -> None:
         """Record and log that a file has been loaded completely."""
         self.engine.keyspace.libraries = reader.functions
-        for notify in self.on_file:
-            notify(reader.aux)
+        for name, state in self.engine.keyspace.logged_states.items():
+            state.restore(reader.aux.get(name, b""))
         self.loaded = inserter.loaded
         self.expired = inserter.expired
         skipped = f", empty keys skipped: {reader.empty_keys}" if reader.empty_keys else ""

@@ -314,7 +314,13 @@ class Connections(Component):
         syntax="message",
     )
     def echo(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return the message."""
+        """Return the message. In the command log, it may be an entry of a logged state."""
+        if ctx.is_replaying and ctx.caller is None:
+            name, _, entry = argv[1].partition(b":")
+            state = self.engine.keyspace.logged_states.get(name)
+            if state is not None:
+                state.replay(entry)
+                ctx.propagate(*argv)
         return argv[1]
 
     @GROUP.command(
