@@ -4,7 +4,9 @@ A request passes through :mod:`.guard`, which classifies it, :mod:`.dispatcher`,
 node and retries after redirects and failures, and :mod:`.upstream`, the pipelined connection to
 that node. :mod:`.router` is the component that wires these together. The other modules are:
 
-- :mod:`.splitting`: splits multi-slot and broadcast requests, and merges the replies.
+- :mod:`.splitting`: splits multi-slot requests.
+- :mod:`.broadcasting`: sends requests to all masters or all nodes.
+- :mod:`.merging` and :mod:`.info`: merge the replies of several nodes.
 - :mod:`.ordering`: preserves a client's per-key order across retries.
 - :mod:`.transactions`, :mod:`.blocking`, :mod:`.subscriptions`, :mod:`.caching`, :mod:`.scripting`
   and :mod:`.logins`: commands that depend on connection state.

@@ -23,7 +23,8 @@ from sentrio.cluster.mode.routing import CROSS_SLOT
 from sentrio.cluster.router.dispatcher import SKIPPED, UNCERTAIN
 from sentrio.cluster.router.encoded import read_items, read_number, read_text, write_items
 from sentrio.cluster.router.guard import MULTI_SLOT, NO_SLOT, Client, RouterGuard
-from sentrio.cluster.router.splitting import Splitting, merge_logical_and
+from sentrio.cluster.router.merging import merge_logical_and
+from sentrio.cluster.router.splitting import Splitting
 from sentrio.cluster.router.upstream import Callback, Identity, Pool, RequestGroup
 from sentrio.node.engine.arguments import SYNTAX_ERROR, timeout_ms
 from sentrio.node.engine.command import BLOCKING, Command

@@ -13,7 +13,7 @@ import trio
 
 from sentrio.cluster.router.guard import NO_SLOT, Client, ClientTracker, RouterGuard
 from sentrio.cluster.router.logins import AUTH_ERRORS
-from sentrio.cluster.router.splitting import ReplyCollector, take_first
+from sentrio.cluster.router.merging import ReplyCollector, take_first
 from sentrio.cluster.router.upstream import Callback, Identity, Pool, UpstreamNode
 from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.cursor import ArgumentCursor

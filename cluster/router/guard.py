@@ -296,8 +296,10 @@ class RouterGuard:
                 return self._parts.waiting.wait(client, command, argv)
             return handler(client, command, argv)
         slot = self.find_slot(command, argv)
-        if slot == MULTI_SLOT or (slot == NO_SLOT and _is_broadcast(command)):
+        if slot == MULTI_SLOT:
             return self._parts.splitting.split(client, command, argv)
+        if slot == NO_SLOT and _is_broadcast(command):
+            return self._parts.broadcasting.broadcast(client, command, argv)
         if slot != NO_SLOT and self._is_local(client, command, argv, slot):
             return None
         self.forward(client, command, argv, slot)

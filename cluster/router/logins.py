@@ -9,8 +9,8 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from sentrio.cluster.router.broadcasting import URGENT
 from sentrio.cluster.router.guard import NO_SLOT, Client, RouterGuard
-from sentrio.cluster.router.splitting import URGENT
 from sentrio.cluster.router.upstream import Callback, Identity, Pool, RequestGroup
 from sentrio.node.acl.users import DEFAULT
 from sentrio.node.engine.command import ADMIN, NO_AUTH, Command

@@ -10,16 +10,18 @@ import trio
 
 from sentrio.cluster.router.auth_gate import AuthGate
 from sentrio.cluster.router.blocking import BlockingRouter
+from sentrio.cluster.router.broadcasting import URGENT, Broadcasting
 from sentrio.cluster.router.caching import Caching
 from sentrio.cluster.router.cursors import Cursors
 from sentrio.cluster.router.discovery import NO_ACCESS, Discovery
 from sentrio.cluster.router.dispatcher import RETRY_DELAY_NS, Dispatcher
 from sentrio.cluster.router.encoded import read_text, write_text
 from sentrio.cluster.router.guard import Client, RouterGuard
+from sentrio.cluster.router.info import ROUTER_SECTION
 from sentrio.cluster.router.logins import Logins
 from sentrio.cluster.router.probe import LoginDenied
 from sentrio.cluster.router.scripting import RemoteRunner
-from sentrio.cluster.router.splitting import ROUTER_SECTION, URGENT, Splitting
+from sentrio.cluster.router.splitting import Splitting
 from sentrio.cluster.router.subscriptions import Subscriptions
 from sentrio.cluster.router.transactions import TransactionRouter
 from sentrio.cluster.router.upstream import UNKNOWN
@@ -90,14 +92,15 @@ class Router(Component):
         auth_gate = None if connections is None else AuthGate(self.dispatcher, connections)
         self.guard = RouterGuard(self.dispatcher, self, LOCAL, route)
         self.splitting = Splitting(self.guard)
-        self.splitting.reply_filters[b"info"] = self._add_section
+        self.broadcasting = Broadcasting(self.guard)
+        self.broadcasting.reply_filters[b"info"] = self._add_section
         self.logins = Logins(self.guard, auth_gate)
-        self.transactions = TransactionRouter(self.guard, self.splitting)
+        self.transactions = TransactionRouter(self.guard, self.splitting, self.broadcasting)
         Caching(self.guard)
         Cursors(self.guard)
         self._subscriptions = Subscriptions(self.guard)
         self.waiting = BlockingRouter(self.guard, self.splitting, self._start)
-        RemoteRunner(self.guard, self.splitting, self._start)
+        RemoteRunner(self.guard, self.splitting, self.broadcasting, self._start)
         self.discovery = Discovery(
             self.dispatcher,
             self._network,

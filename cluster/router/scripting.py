@@ -20,9 +20,11 @@ import trio
 
 from sentrio.cluster.mode.routing import CROSS_SLOT
 from sentrio.cluster.router.blocking import may_block
+from sentrio.cluster.router.broadcasting import Broadcasting
 from sentrio.cluster.router.cursors import SCANS, ScanStep
 from sentrio.cluster.router.guard import MULTI_SLOT, NO_SLOT, Client, RouterGuard
-from sentrio.cluster.router.splitting import Merge, Parts, Splitting, take_first
+from sentrio.cluster.router.merging import Merge, Parts, take_first
+from sentrio.cluster.router.splitting import Splitting
 from sentrio.cluster.router.transactions import is_connection_command
 from sentrio.cluster.router.upstream import Callback, Identity
 from sentrio.node.engine.command import MAY_REPLICATE, NOSCRIPT, READONLY, WRITE, Command
@@ -65,6 +67,7 @@ class RemoteRunner(Runner):
         self,
         guard: RouterGuard,
         splitting: Splitting,
+        broadcasting: Broadcasting,
         start: Callable[[Callable[[], Awaitable[None]]], None],
     ) -> None:
         """``start`` begins a task."""
@@ -72,6 +75,7 @@ class RemoteRunner(Runner):
         self.memory_limit = MIN_MEMORY_LIMIT_BYTES
         self._guard = guard
         self._splitting = splitting
+        self._broadcasting = broadcasting
         self._start = start
         self._interpreter: Interpreter | None = None  # created with the first script
         self._scripts: dict[bytes, Script] = {}  # by digest
@@ -83,7 +87,7 @@ class RemoteRunner(Runner):
         self._main: Any = None
         for name in (b"eval", b"eval_ro", *BY_DIGEST):
             splitting.cross_slot_handlers[name] = self.accept
-        splitting.reply_filters |= {
+        broadcasting.reply_filters |= {
             b"script|load": self.load,
             b"script|flush": self.flush,
             b"script|kill": self.interrupt,
@@ -279,10 +283,10 @@ class RemoteRunner(Runner):
             if divided is None:
                 return encode(CROSS_SLOT, 2)
             parts, merge = divided
-        elif self._splitting.is_broadcast(command):
+        elif self._broadcasting.is_broadcast(command):
             if not self._guard.dispatcher.is_topology_fresh:
                 self._refresh()
-            parts, merge = self._splitting.fan_out(command, argv)
+            parts, merge = self._broadcasting.fan_out(command, argv)
         if not parts:
             return self._ask(argv, slot, is_retryable)
         replies = [self._ask(words, where, is_retryable) for where, words in parts]

@@ -15,12 +15,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.mode.routing import CROSS_SLOT
+from sentrio.cluster.router.broadcasting import Broadcasting
 from sentrio.cluster.router.cursors import SCANS, ScanStep
 from sentrio.cluster.router.dispatcher import UNCERTAIN
 from sentrio.cluster.router.encoded import read_items, write_items
 from sentrio.cluster.router.guard import MULTI_SLOT, NO_SLOT, UNSHAREABLE, Client, RouterGuard
 from sentrio.cluster.router.logins import ABORTED, DENIED
-from sentrio.cluster.router.splitting import Merge, Splitting, take_first
+from sentrio.cluster.router.merging import Merge, take_first
+from sentrio.cluster.router.splitting import Splitting
 from sentrio.cluster.router.upstream import (
     DISCARDED,
     NOT_EXECUTED,
@@ -119,9 +121,12 @@ class _Partitioner:
 class TransactionRouter:
     """Routes transactions."""
 
-    def __init__(self, guard: RouterGuard, splitting: Splitting) -> None:
+    def __init__(
+        self, guard: RouterGuard, splitting: Splitting, broadcasting: Broadcasting
+    ) -> None:
         self._guard = guard
         self._splitting = splitting
+        self._broadcasting = broadcasting
         self._dispatcher = guard.dispatcher
         guard.handlers |= {
             b"watch": self.watch,
@@ -200,7 +205,7 @@ class TransactionRouter:
             # The WATCH may have to be sent again.
             return self._guard.wait_for_replies(client, command, argv)
         commands = [queued.command for queued in queue]
-        if any(each.name == b"scan" or self._splitting.is_broadcast(each) for each in commands):
+        if any(each.name == b"scan" or self._broadcasting.is_broadcast(each) for each in commands):
             if not self._guard.fence(client, command, argv):
                 return NO_REPLY
         session.discard_transaction()
@@ -248,8 +253,8 @@ class TransactionRouter:
                     subtransaction = partitioner.find(slot)
                 subtransaction.add(position, 0, step.argv)
                 continue
-            if self._splitting.is_broadcast(queued.command):
-                parts, merge = self._splitting.fan_out(queued.command, queued.argv)
+            if self._broadcasting.is_broadcast(queued.command):
+                parts, merge = self._broadcasting.fan_out(queued.command, queued.argv)
                 if parts:
                     merges[position] = merge
                     for number, (where, words) in enumerate(parts):
