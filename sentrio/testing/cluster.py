@@ -16,7 +16,16 @@ from sentrio.testing.cluster_node import ClusterNode
 from sentrio.testing.errors import NotWhole
 from sentrio.testing.group import ServerGroup, list_available
 from sentrio.testing.in_sync import SyncStatus, check_in_sync
-from sentrio.testing.programs import SENTINEL, Command, Directives, format_directives
+from sentrio.testing.outages import kill_all
+from sentrio.testing.process import RouterProcess
+from sentrio.testing.programs import (
+    EMBEDDED,
+    SENTINEL,
+    Command,
+    Directives,
+    format_directives,
+    is_sentrio,
+)
 from sentrio.testing.sentinel_process import SentinelProcess, parse_shards
 from sentrio.testing.target import FaultTarget
 from sentrio.testing.waiting import TIMEOUT
@@ -26,6 +35,7 @@ if TYPE_CHECKING:
     import redis.cluster
 
 NODE_TIMEOUT_MS: Final = 2000
+DATABASES: Final = 16
 
 
 class Shard(FaultTarget):
@@ -98,6 +108,7 @@ class Cluster(ServerGroup[ClusterNode]):
         self._sentinel_count = sentinels
         self._first_slots: set[int] = set()  # the initial slot set of each shard of a fixture
         self._last_view: View | None = None  # one node's view at the last health check
+        self._router: RouterProcess | None = None
 
     # Forming a cluster from files.
 
@@ -114,6 +125,8 @@ class Cluster(ServerGroup[ClusterNode]):
             # Tests expect that a shard keeps its replicas.
             "cluster-allow-replica-migration": False,
         }
+        if is_sentrio(command) or tuple(command) == EMBEDDED:  # Redis has one database only
+            directives["cluster-databases"] = DATABASES
         for _ in range(self._shard_count * (self._replica_count + 1)):
             self._create_node(command, *format_directives(directives)).configure()
         bounds = [SLOTS * n // self._shard_count for n in range(self._shard_count + 1)]
@@ -386,6 +399,53 @@ class Cluster(ServerGroup[ClusterNode]):
         wanted = {slots} if isinstance(slots, int) else set(slots)
         move_slots(to.address, self.access, wanted, to.id)
         self.wait_until_whole()
+
+    # The router.
+
+    @property
+    def router(self) -> RouterProcess:
+        """A router, which serves the cluster as one server. It starts when it is first used.
+
+        It has the cluster's password and TLS, and in a fixture allows the same faults as a node.
+        Raises StartFailed.
+
+        Example::
+
+            cluster.router.client().mset({"order:1": "paid", "order:2": "new"})
+        """
+        if self._router is None:
+            router = RouterProcess(self.nodes, parent_folder=self._folder)
+            if self.access.password:
+                router.directives += ["--requirepass", self.access.password]
+            if self.tls:
+                router.directives += ["--tls-cluster", "yes"]
+            self._adopt(router)
+            self._router = router.__enter__()
+        return self._router
+
+    @property
+    def url(self) -> str:
+        """The address of :attr:`router` as a URL, as Celery, Django and others expect it."""
+        return self.access.make_url(self.router.port)
+
+    def stop(self) -> None:
+        router, self._router = self._router, None
+        try:
+            if router is not None:
+                kill_all([router])
+                router.stop()
+        finally:
+            super().stop()
+
+    def empty(self) -> None:
+        if self._router is not None:
+            for outage in [*self._router.outages]:
+                outage.repair()
+            self._router.recover()
+        super().empty()
+        if self._router is not None:
+            self._router.call("SCRIPT", "FLUSH")
+            self._router.mark_log()
 
     # Clients.
 

@@ -489,9 +489,15 @@ class RouterProcess(ServerProcess):
         *directives: str,
         command: Command = ROUTER,
         name: str = "router",
+        parent_folder: Path | None = None,
     ) -> None:
         endpoints = ",".join(node.endpoint for node in nodes)
-        super().__init__(command, "--cluster", endpoints, *directives, name=name)
+        super().__init__(
+            command, "--cluster", endpoints, *directives, name=name, parent_folder=parent_folder
+        )
+
+    def _announce(self) -> None:
+        """Do nothing, since no node connects to a router."""
 
 
 def list_logs(servers: Iterable[ServerProcess]) -> list[tuple[str, str]]:

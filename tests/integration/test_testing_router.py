@@ -1,0 +1,26 @@
+"""The router of a cluster fixture."""
+
+from __future__ import annotations
+
+import redis
+
+from sentrio.testing import Cluster
+from sentrio.testing.process import RouterProcess, launched
+
+
+def test_the_router_starts_on_first_use_and_is_repaired_with_the_cluster() -> None:
+    with Cluster(shards=2, replicas=0, sentinels=0, password="secret", tls=True) as cluster:
+        assert not any(
+            isinstance(each, RouterProcess) and each.group is cluster for each in launched
+        )
+        url = cluster.url
+        with redis.Redis.from_url(url.replace("/0?", "/15?")) as client:
+            client.set("a", 1)
+            client.set("b", 2)
+        assert all("db15" in master.info("keyspace") for master in cluster.masters)
+        router = cluster.router
+        router.killed().begin()
+        cluster.empty()
+        assert cluster.url == url
+        assert "db15" not in router.info("keyspace")
+    assert not router.is_running
