@@ -29,6 +29,7 @@ from setuptools import Distribution, Extension, setup
 from setuptools.command.build_ext import build_ext
 
 CORE = [
+    "sentrio/cluster/machine/completions.py",
     "sentrio/cluster/machine/message.py",
     "sentrio/cluster/machine/slots.py",
     "sentrio/cluster/machine/state.py",
@@ -63,6 +64,7 @@ CORE = [
     "sentrio/node/engine/output_limits.py",
     "sentrio/node/engine/promises.py",
     "sentrio/node/engine/propagation.py",
+    "sentrio/node/engine/recording.py",
     "sentrio/node/engine/reply_marks.py",
     "sentrio/node/engine/session.py",
     "sentrio/node/engine/session_parts.py",

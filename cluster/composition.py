@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sentrio.cluster.mode.commands.changes import ClusterCommands
+from sentrio.cluster.mode.commands.completions import CompletionCommands
 from sentrio.cluster.mode.commands.debugging import BusDebugging
 from sentrio.cluster.mode.commands.queries import ClusterQueries
 from sentrio.cluster.mode.commands.slot_imports import SlotImportCommands
@@ -51,4 +52,5 @@ def install_cluster(server: Server, node: NodeComponents) -> list[Component]:
         SlotStatsCommand(engine, None, node),
         SlotMoveCommands(engine, None, None),
         SlotImportCommands(engine, None, None),
+        CompletionCommands(engine, None),
     ]

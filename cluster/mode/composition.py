@@ -6,13 +6,16 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from sentrio.cluster.mode.commands.changes import ClusterCommands
+from sentrio.cluster.mode.commands.completions import CompletionCommands
 from sentrio.cluster.mode.commands.debugging import BusDebugging
 from sentrio.cluster.mode.commands.queries import ENDPOINTS, ClusterQueries
 from sentrio.cluster.mode.commands.slot_imports import SlotImportCommands
 from sentrio.cluster.mode.commands.slot_moves import SlotMoveCommands
 from sentrio.cluster.mode.commands.slot_stats import SlotStatsCommand
 from sentrio.cluster.mode.commands.slots import SlotCommands
+from sentrio.cluster.mode.completion_log import CompletionLog
 from sentrio.cluster.mode.component import ClusterMode
+from sentrio.cluster.mode.held_messages import HeldMessages
 from sentrio.cluster.mode.migration.other_databases import OtherDatabases
 from sentrio.cluster.mode.migration.sent_keys import SentKeys
 from sentrio.cluster.mode.node_view import NodeView
@@ -37,7 +40,8 @@ def install_mode(
     config = server.config
     engine = server.engine
     cluster = ClusterMode(server, node)
-    engine.cluster = NodeView(cluster)
+    messages = HeldMessages(cluster)
+    engine.cluster = NodeView(cluster, messages)
     BusDebugging(node.debugging, cluster)
     redirector = cluster.redirector
 
@@ -63,10 +67,13 @@ def install_mode(
     queries = ClusterQueries(engine, cluster, redirector)
     node.telemetry.fields.append(queries.collect_info)
     migration = cluster.migration
+    completions = CompletionLog(cluster)
     return [
         cluster,
         migration,
         cluster.shard_log,
+        completions,
+        messages,
         SentKeys(cluster, node.migration),
         ClusterCommands(engine, cluster),
         queries,
@@ -74,5 +81,6 @@ def install_mode(
         SlotStatsCommand(engine, cluster, node),
         SlotMoveCommands(engine, cluster, migration),
         SlotImportCommands(engine, cluster, migration),
+        CompletionCommands(engine, completions),
         *extra,
     ]

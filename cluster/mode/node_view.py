@@ -9,6 +9,7 @@ from sentrio.cluster.mode.endpoints import find_internal_address
 
 if TYPE_CHECKING:
     from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.cluster.mode.held_messages import HeldMessages
     from sentrio.node.engine.session import Session
 
 
@@ -18,7 +19,8 @@ class NodeView:
     # The C function itself, because scripts call it for each key.
     find_slot = staticmethod(key_slot)
 
-    def __init__(self, cluster: ClusterMode) -> None:
+    def __init__(self, cluster: ClusterMode, messages: HeldMessages) -> None:
+        self._messages = messages
         self._cluster = cluster
         self._state = cluster.state
 
@@ -43,7 +45,7 @@ class NodeView:
 
     def publish(self, argv: list[bytes]) -> None:
         sharded = argv[0].lower() == b"spublish"
-        self._cluster.machine.gossip.publish(argv[1], argv[2], sharded)
+        self._messages.publish(argv[1], argv[2], sharded)
 
     def count_links(self) -> int:
         # As Redis counts them: one link in each direction to each other node.

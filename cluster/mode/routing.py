@@ -330,7 +330,9 @@ def _ends_asking(session: Session, name: bytes) -> bool:
     During a script the flag stays set, and is cleared when the script ends.
     """
     if session.transaction is None:
-        return name not in (b"asking", b"multi") and not name.startswith((b"eval", b"fcall"))
+        if name in (b"asking", b"multi", b"cluster|completions"):
+            return False
+        return not name.startswith((b"eval", b"fcall"))
     return name in (b"exec", b"discard")
 
 

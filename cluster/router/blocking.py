@@ -1,8 +1,9 @@
 """Blocking commands of the router's clients, and list moves between slots.
 
 A client borrows private connections for its blocking commands. It keeps them until it disconnects,
-because WAIT must cover writes made on them. If the node fails, the command is resent to its
-successor: it may have been served at the last moment, but most likely it was still blocked.
+because WAIT must cover writes made on them. If the node fails, its shard's records tell whether the
+command was served (:mod:`.recovery`). Without records it is resent: it may have been served at the
+last moment, but most likely it was still blocked.
 
 A node cannot block on keys in several slots, which Celery's BRPOP needs. The router tracks such
 keys (CLIENT TRACKING), and tries the non-blocking command whenever one of them changes.
@@ -20,14 +21,14 @@ import trio
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.mode.routing import CROSS_SLOT
-from sentrio.cluster.router.dispatcher import SKIPPED, UNCERTAIN
+from sentrio.cluster.router.dispatcher import SKIPPED, UNBOUND, UNCERTAIN
 from sentrio.cluster.router.encoded import read_items, read_number, read_text, write_items
 from sentrio.cluster.router.guard import MULTI_SLOT, NO_SLOT, Client, RouterGuard
 from sentrio.cluster.router.merging import merge_logical_and
 from sentrio.cluster.router.splitting import Splitting
 from sentrio.cluster.router.upstream import Callback, Identity, Pool, RequestGroup
 from sentrio.node.engine.arguments import SYNTAX_ERROR, timeout_ms
-from sentrio.node.engine.command import BLOCKING, Command
+from sentrio.node.engine.command import BLOCKING, WRITE, Command
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.replies import ERROR
@@ -74,7 +75,7 @@ KEY_POLL_INTERVAL_SECONDS: Final = 0.1  # used if key tracking is unavailable
 # WAIT fails if a master that acknowledged a write of the client within this time is lost.
 RECENT_WRITE_NS: Final = 60_000_000_000
 UNCONFIRMED: Final = (
-    b"-ERR The connection to a master was lost, or the master was replaced, after it had "
+    b"-UNCONFIRMED The connection to a master was lost, or the master was replaced, after it had "
     b"acknowledged writes of this client. Whether replicas have them is unknown.\r\n"
 )
 IS_REPLICA: Final = b"cannot be used with replica instances"  # in the errors of WAIT and WAITAOF
@@ -96,6 +97,10 @@ class BlockingRouter:
         self._start = start
         # Connections that no client has borrowed, by identity.
         self._idle: dict[tuple[bytes, bytes, int, int], list[Pool]] = {}
+        # The commands with a timeout: when the router ends them, in monotonic nanoseconds, and
+        # their requests once they are sent.
+        self._deadlines: dict[Wait, int] = {}
+        self._requests: dict[Wait, Request] = {}
         guard.handlers |= {
             b"lmove": self.move,
             b"rpoplpush": self.move,
@@ -131,9 +136,11 @@ class BlockingRouter:
     def _wait_for_one(
         self, client: Client, command: Command, argv: list[bytes], slot: int, timeout: int
     ) -> None:
-        limit = timeout + GRACE_MS if timeout else 0
-        wait = self._guard.block(client, command, argv, limit, NULL_ARRAY)
-        wait.on_end = lambda _: self.release_pool(client)  # so the node forgets the command
+        wait = self._guard.block(client, command, argv, 0, NULL_ARRAY)
+        if timeout:
+            now_ns = self._dispatcher.engine.clock.monotonic_ns()
+            self._deadlines[wait] = now_ns + (timeout + GRACE_MS) * 1_000_000
+        wait.on_end = partial(self._forget, client)
         self._resolve_ids_and_send(
             client, wait, slot, list(argv), _find_relative_ids(command, argv)
         )
@@ -148,7 +155,10 @@ class BlockingRouter:
         """
         pool = self._borrow(client)
         if not ids:
-            self._guard.ask(pool, argv, slot, partial(self._end, client, wait), False, client)
+            end = partial(self._end, client, wait)
+            request = self._guard.ask(pool, argv, slot, end, False, client)
+            if wait in self._deadlines:
+                self._requests[wait] = request
             return
         key_at, id_at = ids[0]
 
@@ -166,9 +176,42 @@ class BlockingRouter:
         self._guard.ask(pool, [b"XREVRANGE", argv[key_at], b"+", b"-", b"COUNT", b"1"], slot, take)
 
     def _end(self, client: Client, wait: Wait, wire: bytes) -> None:
+        request = self._requests.pop(wait, None)
+        self._deadlines.pop(wait, None)
         if client.session.blocked is wait:
             wait.on_end = None
-            client.session.engine.blocking.end(wait, Encoded(wire))
+            is_expired = request is not None and request.pinned and wire == UNBOUND
+            client.session.engine.blocking.end(wait, NULL_ARRAY if is_expired else Encoded(wire))
+
+    def tick(self, now_ns: int) -> None:
+        """End the commands whose timeout has passed, although no node has said so."""
+        for wait in [wait for wait, due_ns in self._deadlines.items() if now_ns >= due_ns]:
+            if self._deadlines.pop(wait, 0):
+                self._expire(wait)
+
+    def _expire(self, wait: Wait) -> None:
+        """End a command with null, unless a node may have taken an element for it.
+
+        In that case its connection is given up, and the shard's records decide.
+        """
+        client = wait.session.promises
+        request = self._requests.get(wait)
+        pool = client.blocking_pool if isinstance(client, Client) else None
+        if request is not None and pool is not None and wait.command.flags & WRITE:
+            for upstream in list(pool.upstreams.values()):
+                if upstream.stream and upstream.is_busy:
+                    upstream.fail()
+            hold = pool.holds.get(request.slot)
+            if hold is not None and hold.recoveries:
+                request.pinned = True  # so that it is not sent again
+                return
+        if wait.session.blocked is wait:
+            wait.session.engine.blocking.unblock(wait.session, None)
+
+    def _forget(self, client: Client, wait: Wait) -> None:
+        self._deadlines.pop(wait, None)
+        self._requests.pop(wait, None)
+        self.release_pool(client)  # so the node forgets the command
 
     def _borrow(self, client: Client) -> Pool:
         identity = client.identity

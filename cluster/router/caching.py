@@ -180,6 +180,7 @@ class _UpstreamTracker(ClientTracker):
             return self._dispatcher.open_pool(identity, None, on_loss, on_move, prepare)
         pool = self._dispatcher.open_pool(identity, self._invalidate, on_loss, on_move)
         pool.setup_requests = [self.argv]
+        pool.is_recorded = True  # its messages are pushes, which do not count as replies
         return pool
 
     def recover(self, is_loss: bool) -> None:

@@ -2,7 +2,8 @@
 
 Redirections never reach a client. A request is resent if it certainly was not executed: after
 MOVED, ASK and TRYAGAIN, or if the connection broke before it was sent. A request that may have been
-executed is resent only if it is read-only. That includes UNCONFIRMED, which a write's client gets.
+executed is resent only if it is read-only. For a write, the router asks the shard whether it was
+(:mod:`.recovery`). If the shard keeps no records, the client gets UNCONFIRMED.
 
 **Scripts** can return any error, including a fake redirection. So their errors are matched against
 the server's exact texts, and redirects are followed only to known addresses, because a new
@@ -28,7 +29,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
-from sentrio.cluster.router.ordering import find_overtaken
+from sentrio.cluster.router.ordering import find_overtaken, is_administrative, may_write
 from sentrio.cluster.router.upstream import (
     UNKNOWN,
     Hold,
@@ -60,8 +61,8 @@ MAX_TOPOLOGY_AGE_NS: Final = 100_000_000
 UNBOUND: Final = b"-CLUSTERDOWN Hash slot not served\r\n"
 SKIPPED: Final = b"-CLUSTERDOWN The master has failed\r\n"
 UNCERTAIN: Final = (
-    b"-ERR Connection to the node was lost before its reply. The command may have been executed, "
-    b"so it was not sent again.\r\n"
+    b"-UNCONFIRMED Connection to the node was lost before its reply. The command may have been "
+    b"executed, so it was not sent again. Read the data before you repeat it.\r\n"
 )
 OVERTAKEN: Final = (
     b"-ERR The node refused the command for a moment, and executed a later one for the same key. "
@@ -90,7 +91,7 @@ CUSTOM_ERROR_COMMANDS: Final = frozenset(
 # The servers' texts for NOT_EXECUTED errors, to tell them from script errors with the same code.
 SERVER_ERROR_PATTERN: Final = re.compile(
     rb"-(TRYAGAIN (Multiple keys request|Slot is being trimmed|An earlier request on"
-    rb"|The key's migration)|UNCONFIRMED The request was executed"
+    rb"|The key's migration|The node's role has)|UNCONFIRMED The request was executed"
     rb"|CLUSTERDOWN (The cluster is down|Hash slot not served|This master cannot|The slot may have)"
     rb"|LOADING \w+ is loading the dataset|MASTERDOWN Link with|READONLY )"
 )
@@ -125,6 +126,7 @@ class Dispatcher:
         "refusal",
         "connect",
         "refresh_soon",
+        "_recover",
         "_on_delay",
         "_on_masters",
         "_serial",
@@ -142,6 +144,7 @@ class Dispatcher:
         refresh_soon: Callable[[], None],
         on_delay: Callable[[], None],
         on_masters: Callable[[], None],
+        recover: Callable[[Upstream, list[tuple[int, Request]]], None],
     ) -> None:
         self.engine = engine
         self.hub = hub
@@ -162,6 +165,7 @@ class Dispatcher:
         self.refusal = b""  # the error for all requests while no slot map is available
         self.connect = connect  # begins to open a connection
         self.refresh_soon = refresh_soon  # asks again who owns the slots
+        self._recover = recover  # see `Recoveries.begin`
         self._on_delay = on_delay  # called when a hold with a retry time is added
         self._on_masters = on_masters  # called when new masters appear
         self._serial = 0  # that of the last request
@@ -236,13 +240,14 @@ class Dispatcher:
     def send(self, pool: Pool, request: Request) -> None:
         """Send a request to the owner of its slot, as soon as that is possible."""
         if request.any_node:
-            request.slot = self.find_live_slot(request.slot)
+            self._choose_node(pool, request)
         if pool.holds:
             hold = pool.holds.get(request.slot)
             if hold is not None:
                 if hold.due or request.pinned:
                     self.delay(pool, request, UNBOUND, hold.is_outage)
                 else:
+                    request.is_stalled = request.is_stalled or hold.is_outage
                     hold.requests.append(request)
                 return
         target = self.owners[request.slot]
@@ -255,6 +260,12 @@ class Dispatcher:
             self.delay(pool, request, UNBOUND, target.is_failed)
         else:
             pool.open(target).post(request)
+
+    def _choose_node(self, pool: Pool, request: Request) -> None:
+        """Give a request without keys a live node, unless it would overtake one in a recovery."""
+        hold = pool.holds.get(request.slot)
+        if hold is None or not hold.recoveries:
+            request.slot = self.find_live_slot(request.slot)
 
     def _send_again(self, pool: Pool, request: Request) -> None:
         if not self._drop(request):
@@ -281,11 +292,11 @@ class Dispatcher:
         if request.is_optional and owner is not None and owner.is_failed:
             request.answer(SKIPPED)
             return
-        if request.pinned or self._record_failure(request):
+        if request.pinned or self.record_failure(request):
             request.answer(error)
             return
         if request.any_node:
-            request.slot = self.find_live_slot(request.slot)  # where later ones go, too
+            self._choose_node(pool, request)  # where later ones go, too
         hold = pool.hold(request.slot)
         if not hold.due:
             hold.due = request.failed_ns + RETRY_DELAY_NS
@@ -323,7 +334,7 @@ class Dispatcher:
                 upstream.hold_slot(hold.slot)
             self.release(hold)
 
-    def _record_failure(self, request: Request) -> bool:
+    def record_failure(self, request: Request) -> bool:
         """Record a failed attempt. Return whether the request's deadline has passed."""
         now = self.engine.clock.monotonic_ns()
         if now - request.failed_ns > RETRY_RESET_NS:
@@ -381,14 +392,21 @@ class Dispatcher:
         upstream.refused = []
         upstream.executed_while_stopped = []
         upstream.is_stopped = False
-        if upstream.process.is_sentrio:
+        if upstream.is_outdated:
+            if pool.on_loss is not None:
+                pool.on_loss(upstream.target)
+            upstream.target.is_lost = not upstream.stream  # it may be unable to serve for long
+            upstream.close()
+        elif upstream.process.is_sentrio:
             self._post_internal(upstream, pool.identity.make_hello(upstream.process), 0)
         waiting.sort(key=_get_first_serial)
         for request, wire in waiting:
             if request in overtaken:
                 request.answer(OVERTAKEN)
             elif request.pinned and not wire:
-                if request.slot in pool.holds and request.sender is not None:
+                if upstream.is_closed or (
+                    request.slot in pool.holds and request.sender is not None
+                ):
                     request.answer(UNBOUND)
                 elif request.argv is not ASKING:
                     upstream.post(request)
@@ -410,7 +428,7 @@ class Dispatcher:
             self.delay(pool, request, wire, True)
         elif self._drop(request):
             return
-        elif not wire or (wire == CONNECTION_STOPPED and not self._record_failure(request)):
+        elif not wire or (wire == CONNECTION_STOPPED and not self.record_failure(request)):
             self.send(pool, request)
         elif wire.startswith((b"-MOVED ", b"-ASK ")):
             self._redirect(upstream, request, wire)
@@ -438,13 +456,13 @@ class Dispatcher:
                 # Two nodes may refer to each other until both know of a change.
                 self.delay(pool, request, UNBOUND)
             else:
-                self._record_failure(request)
+                self.record_failure(request)
                 self.send(pool, request)
         elif _name(request) == b"watch" or (request.argv and request.group is not None):
             # EXEC goes to the owner, which would know nothing of a watch at the importing node. And
             # ASKING and CLIENT CACHING both hold for just the next request.
             self.delay(pool, request, UNBOUND)
-        elif self._record_failure(request):
+        elif self.record_failure(request):
             request.answer(UNBOUND)
         elif hold is not None and hold.requests:
             hold.requests.append(request)
@@ -463,20 +481,36 @@ class Dispatcher:
         self.refresh_soon()
         # A node that is merely slow to answer may be running a script.
         is_outage = target.is_failed or (target.is_lost and not target.silent_since_ns)
-        refused = [request for request, _ in upstream.refused]
-        sent = upstream.take_sent()
-        uncertain = [request for request in sent if not request.is_retryable]
-        repeatable = refused + [request for request in sent if request.is_retryable]
-        overtaken = find_overtaken(
-            self.engine.table, repeatable, upstream.executed_while_stopped + uncertain
-        )
+        table = self.engine.table
+        index = upstream.received - 1
+        uncertain: list[Request] = []
+        sent: list[tuple[int, Request]] = []  # the others, each with the index of its last reply
+        for request in upstream.take_sent():
+            index += request.reply_count
+            if not upstream.stream:
+                is_uncertain = not request.is_retryable
+            elif may_write(table, request):
+                is_uncertain = False
+            else:
+                is_uncertain = request.pinned or is_administrative(table, request)
+            if is_uncertain:
+                uncertain.append(request)
+            else:
+                sent.append((index, request))
+        upstream.executed_while_stopped += uncertain
+        repeatable: list[Request] = []
+        if upstream.stream and any(may_write(table, request) for _, request in sent):
+            self._recover(upstream, sent)
+        else:
+            repeatable = [each for each, _ in upstream.refused] + [each for _, each in sent]
+        overtaken = find_overtaken(table, repeatable, upstream.executed_while_stopped)
         for request in uncertain:
             request.answer(SKIPPED if request.is_optional and target.is_failed else UNCERTAIN)
         for request in repeatable:
             if request.pinned or request in overtaken:
                 request.answer(UNCERTAIN)
             elif (
-                not self._record_failure(request)
+                not self.record_failure(request)
                 and request.connection_losses >= MAX_CONNECTION_LOSSES
             ):
                 request.answer(CONNECTION_KEEPS_CLOSING)

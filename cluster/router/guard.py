@@ -57,6 +57,7 @@ UNSHAREABLE: Final = frozenset(
         *(b"asking", b"client|pause", b"client|unpause", b"cluster|syncslots", b"hotkeys|get"),
         *(b"hotkeys|reset", b"hotkeys|start", b"hotkeys|stop", b"monitor", b"psync", b"readonly"),
         *(b"readwrite", b"replconf", b"script|debug", b"shutdown", b"sync"),
+        b"cluster|completions",
     )
 )
 

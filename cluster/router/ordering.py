@@ -8,7 +8,8 @@ migration if its key has already moved.
 
 Other failures cannot be anticipated. Redis and Valkey execute the rest of a pipeline when
 CLUSTERDOWN or LOADING ends, and a broken connection may have carried a write behind a read. A
-request that was overtaken in this way fails, because retrying it would reverse the order.
+request that was overtaken in this way fails, because retrying it would reverse the order. A node
+that records replies keeps those of such reads (``Upstream._find_exposed_reads``).
 """
 
 from __future__ import annotations
@@ -17,8 +18,9 @@ from typing import Final
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.upstream import Request, Sender
-from sentrio.node.engine.command import READONLY, Command
+from sentrio.node.engine.command import ADMIN, BLOCKING, MAY_REPLICATE, READONLY, Command
 from sentrio.node.engine.command_table import CommandTable
+from sentrio.node.engine.reply_marks import ACCESS_WRITE
 from sentrio.node.engine.session import Session
 
 MAX_CLAIMED_KEYS: Final = 65_536
@@ -76,6 +78,34 @@ def find_overtaken(
                 if latest.get((request.sender, key), 0) > request.serial:
                     overtaken.add(request)
     return overtaken
+
+
+def may_write(table: CommandTable, request: Request) -> bool:
+    """Return whether a request may change data or publish, so that a node would record it.
+
+    That includes blocking pops, which are retryable only for lack of records.
+    """
+    for argv in [request.argv] if request.group is None else request.group.requests:
+        command = table.find(argv)
+        if type(command) is not Command:
+            if not request.is_retryable:
+                return True
+        elif command.access & ACCESS_WRITE or command.flags & MAY_REPLICATE:
+            if not request.is_retryable or command.flags & BLOCKING:
+                return True
+    return False
+
+
+def is_administrative(table: CommandTable, request: Request) -> bool:
+    """Return whether a request may change a node in a way that is not recorded (CONFIG SET)."""
+    if request.is_retryable:
+        return False
+    for argv in [request.argv] if request.group is None else request.group.requests:
+        command = table.find(argv)
+        if type(command) is Command and command.flags & ADMIN:
+            if not command.access & ACCESS_WRITE:
+                return True
+    return False
 
 
 def _find_keys(table: CommandTable, request: Request) -> dict[bytes, bool]:

@@ -20,6 +20,7 @@ from sentrio.cluster.router.guard import Client, RouterGuard
 from sentrio.cluster.router.info import ROUTER_SECTION
 from sentrio.cluster.router.logins import Logins
 from sentrio.cluster.router.probe import LoginDenied
+from sentrio.cluster.router.recovery import Recoveries
 from sentrio.cluster.router.scripting import RemoteRunner
 from sentrio.cluster.router.splitting import Splitting
 from sentrio.cluster.router.subscriptions import Subscriptions
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
     from sentrio.node.services.clients.connection import Connections
 
 READ_BYTES: Final = 4096
+OPEN_STREAM: Final = [b"CLUSTER", b"COMPLETIONS", b"OPEN"]
 MIN_POOL_LIMIT: Final = 16  # shared pools allowed before unused ones are closed
 ROUTER_REQUESTS: Final = frozenset((b"router", b"default", b"all", b"everything"))  # of INFO
 # Commands that the router executes, including their subcommands.
@@ -88,7 +90,9 @@ class Router(Component):
             refresh_soon=self._refresh_soon,
             on_delay=self._wake,
             on_masters=self._on_new_masters,
+            recover=self._recover,
         )
+        self.recoveries = Recoveries(self.dispatcher, self._wake)
         auth_gate = None if connections is None else AuthGate(self.dispatcher, connections)
         self.guard = RouterGuard(self.dispatcher, self, LOCAL, route)
         self.splitting = Splitting(self.guard)
@@ -134,6 +138,7 @@ class Router(Component):
             ("router_mem_clients", self.engine.client_stats.clients_memory),
             ("router_links", self._links),
             ("router_mem_links", self._link_memory),
+            ("router_recoveries", self.recoveries.count),
         ]
 
     def _add_section(self, argv: list[bytes], wire: bytes) -> bytes:
@@ -153,7 +158,11 @@ class Router(Component):
     def tick(self, now_ns: int) -> None:
         self.dispatcher.close_stale()
         self._watchdog.tick(now_ns)
+        self.waiting.tick(now_ns)
         links = [link for pool in self.dispatcher.pools for link in pool.upstreams.values()]
+        for link in links:
+            link.acknowledge_if_idle(now_ns)
+        self.dispatcher.flush()
         self._links = len(links)
         self._link_memory = sum(link.memory for link in links)
         if len(self.dispatcher.shared) > self._pool_limit:
@@ -206,6 +215,9 @@ class Router(Component):
     def _refresh_soon(self) -> None:
         self.discovery.refresh_soon()
 
+    def _recover(self, upstream: Upstream, sent: list[tuple[int, Request]]) -> None:
+        self.recoveries.begin(upstream, sent)
+
     def _wake(self) -> None:
         self._delayed.set()
 
@@ -215,8 +227,13 @@ class Router(Component):
             while True:
                 await self._delayed.wait()
                 self._delayed = trio.Event()
-                while self.dispatcher.release_due():  # noqa: ASYNC110 as many as there are
+                while self._retry():  # noqa: ASYNC110 as many as there are
                     await trio.sleep(RETRY_DELAY_NS / 1e9)
+
+    def _retry(self) -> bool:
+        """Continue the recoveries, and resend what is due. Return whether anything is left."""
+        is_recovering = self.recoveries.poll()
+        return self.dispatcher.release_due() or is_recovering
 
     # Connections to nodes.
 
@@ -277,14 +294,22 @@ async def _handshake(stream: trio.abc.Stream, upstream: Upstream) -> bytes:
     connections for a dead node, and writes sent there could not be retried safely.
     """
     pool = upstream.pool
-    requests = pool.identity.handshake_requests(upstream.process) + pool.setup_requests
+    requests = pool.identity.handshake_requests(upstream.process)
+    setup = list(pool.setup_requests)
     if pool.prepare is not None:
-        requests.append(await pool.prepare(upstream.target))
+        setup.append(await pool.prepare(upstream.target))
     is_anonymous = not (pool.identity.user or pool.identity.password)
-    is_plain = len(requests) == 1 and pool.identity.protocol == 2
+    is_plain = len(requests) == 1 and not setup and pool.identity.protocol == 2
     if is_anonymous and pool.dispatcher.engine.config.boolean("tls-cluster"):
         requests.insert(0, [b"RESET"])  # undoes an automatic login by the router's certificate
-    replies = await _exchange(stream, upstream, requests)
+    if pool.is_recorded and upstream.process.is_sentrio:
+        replies = await _exchange(stream, upstream, [*requests, OPEN_STREAM, *setup])
+        opened = replies.pop(len(requests))
+        if opened[0] != ERROR:  # an older version does not know the command
+            upstream.open_stream(read_text(opened), len(setup))
+    else:
+        replies = await _exchange(stream, upstream, requests + setup)
+    requests += setup
     # With BCAST, messages may follow at once. The splitter keeps the beginning of the last one.
     for wire in replies[len(requests) :]:
         if pool.on_push is not None and not upstream.is_closed:

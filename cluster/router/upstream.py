@@ -5,6 +5,9 @@ Replies come in the order of the requests, and are passed on as they are.
 
 After a refusal a connection is *stopped*: it sends nothing more until all that it has sent is
 answered. Then the dispatcher gets the refused and the queued requests at once, in their order.
+
+A node with synchronous replication records the replies to writes (`docs/exactly-once.md`). The
+connection is then a *stream*, in which both sides count the replies.
 """
 
 from __future__ import annotations
@@ -15,9 +18,10 @@ from typing import TYPE_CHECKING, Final
 from mypy_extensions import i64, mypyc_attr
 
 from sentrio.node.engine.promises import SUPPRESSED, Promises
+from sentrio.node.engine.recording import STREAM_ENDED
 from sentrio.node.engine.session import LARGE_REPLY
 from sentrio.node.protocol.replies import ERROR, PUSH, MalformedReply, ReplySplitter
-from sentrio.node.protocol.resp import encode_request
+from sentrio.node.protocol.resp import encode_error, encode_request
 from sentrio.node.system.poller import READABLE, WRITABLE
 
 if TYPE_CHECKING:
@@ -43,6 +47,14 @@ NOT_EXECUTED: Final = (
 )
 # The request was executed, but may be rolled back. Reads get it if they share a batch with a write.
 UNCONFIRMED: Final = b"-UNCONFIRMED "
+NOT_REPLICATED: Final = b"-UNCONFIRMED The request was executed"  # the node's own text
+ROLE_CHANGED: Final = encode_error(STREAM_ENDED.text)
+# How the node's errors for EXEC begin, if it has refused nothing but EXEC itself.
+ABORTED: Final = b"-EXECABORT Transaction discarded because of: "
+# A stream's replies are acknowledged after this many, or this many bytes, or this long a silence.
+ACK_INTERVAL_REPLIES: Final = 512
+ACK_INTERVAL_BYTES: Final = 256 * 1024
+ACK_IDLE_NS: Final = 1_000_000_000
 # Stands for a reply that was not kept, because no client will get it.
 DISCARDED: Final = b"-ERR The reply exceeds the client's limit\r\n"
 
@@ -176,6 +188,10 @@ class RequestGroup:
         for error in errors:
             if error.startswith(NOT_EXECUTED):
                 return error
+            if error.startswith(ABORTED) and (b"-" + error[len(ABORTED) :]).startswith(
+                NOT_EXECUTED
+            ):
+                return b"-" + error[len(ABORTED) :]
         return errors[0] if errors else wire
 
 
@@ -192,6 +208,7 @@ class Request:
     - ``serial``: increases with every request of the router.
     - ``sender``: the client whose order it belongs to; None for internal requests.
     - ``is_stalled``: it has waited for a shard without a master.
+    - ``is_kept``: the node has been asked to record its reply, although it may only read.
     - ``failed_ns``: the time of the last failed attempt, in monotonic nanoseconds.
     - ``connection_losses``: connections that broke while carrying it, since the first failure.
     - ``deadline``: when retries stop, in monotonic nanoseconds; 0 before the first failure.
@@ -208,6 +225,7 @@ class Request:
         "serial",
         "sender",
         "is_stalled",
+        "is_kept",
         "failed_ns",
         "connection_losses",
         "deadline",
@@ -227,6 +245,7 @@ class Request:
         self.serial = serial
         self.sender: Sender | None = None
         self.is_stalled = False
+        self.is_kept = False
         self.failed_ns = 0
         self.connection_losses = 0
         self.deadline = 0
@@ -234,6 +253,11 @@ class Request:
         self.receiver: Receiver | None = None
         self.batch: ReplyBatch | None = None
         self.index = 0
+
+    @property
+    def reply_count(self) -> int:
+        """The number of replies that the node sends for it."""
+        return 1 if self.group is None else len(self.group.requests)
 
     def encode(self) -> bytes:
         """Return what is sent."""
@@ -253,9 +277,10 @@ class Hold:
     - ``reasons``: pending conditions: a retry time, and connections with earlier requests.
     - ``due``: the retry time in monotonic nanoseconds, or 0.
     - ``is_outage``: the slot's shard has no master.
+    - ``recoveries``: how many of the reasons are broken streams (:mod:`.recovery`).
     """
 
-    __slots__ = ("pool", "slot", "requests", "reasons", "due", "is_outage")
+    __slots__ = ("pool", "slot", "requests", "reasons", "due", "is_outage", "recoveries")
 
     def __init__(self, pool: Pool, slot: int) -> None:
         self.pool = pool
@@ -264,6 +289,7 @@ class Hold:
         self.reasons = 0
         self.due = 0
         self.is_outage = False
+        self.recoveries = 0
 
 
 class Identity:
@@ -302,6 +328,7 @@ class Identity:
 class Pool:
     """The connections for one identity, at most one per node.
 
+    - ``is_recorded``: its connections ask to be streams. Not for those that get messages in RESP2.
     - ``setup_requests``: sent on each new connection, after the login.
     - ``prepare``: returns one more setup request, which depends on the node.
     - ``on_push``: called with each push message.
@@ -316,6 +343,7 @@ class Pool:
         "identity",
         "upstreams",
         "holds",
+        "is_recorded",
         "setup_requests",
         "prepare",
         "on_push",
@@ -339,6 +367,7 @@ class Pool:
         self.identity = identity
         self.upstreams: dict[UpstreamNode, Upstream] = {}
         self.holds: dict[int, Hold] = {}  # by slot
+        self.is_recorded = on_push is None
         self.setup_requests: list[list[bytes]] = []
         self.prepare = prepare
         self.on_push = on_push
@@ -402,6 +431,12 @@ class Upstream:
         "_fd",
         "_flush_scheduled",
         "_unsent",
+        "stream",
+        "is_outdated",
+        "_extra_replies",
+        "_acknowledged",
+        "_unacknowledged_bytes",
+        "_reads_end",
     )
 
     def __init__(self, pool: Pool, target: UpstreamNode) -> None:
@@ -429,6 +464,12 @@ class Upstream:
         self._fd = -1
         self._flush_scheduled = False  # the dispatcher will call `flush`
         self._unsent: memoryview | None = None  # what the socket has not accepted yet
+        self.stream = b""  # the node's ID for it; empty if the node does not record replies
+        self.is_outdated = False  # the node's role has changed, and it demands a new connection
+        self._extra_replies = 0  # those of the handshake and of groups, beyond one per request
+        self._acknowledged = 0  # the number of replies that the node may forget
+        self._unacknowledged_bytes = 0
+        self._reads_end = 0  # the count of requests up to the last one sent that may only read
 
     @property
     def is_busy(self) -> bool:
@@ -478,6 +519,97 @@ class Upstream:
         self._answered = 0
         return sent
 
+    # The stream.
+
+    def open_stream(self, stream: bytes, received: int) -> None:
+        """Note the node's ID for this connection, and how many replies have followed it."""
+        self.stream = stream
+        self._extra_replies = self._acknowledged = received
+
+    @property
+    def received(self) -> int:
+        """The index in the stream of the first reply to the first unanswered request."""
+        return self._removed + self._answered + self._extra_replies
+
+    def acknowledge_if_idle(self, now_ns: int) -> None:
+        """Let the node forget the last replies, if no request has come to carry that message."""
+        if self.stream and self.received > self._acknowledged and not self.is_busy:
+            if now_ns - self.last_read_ns > ACK_IDLE_NS:
+                self.post(self._make_acknowledgement([]))
+                self._acknowledged += 1  # its own reply needs none
+
+    def _make_acknowledgement(self, kept: list[int]) -> Request:
+        self._acknowledged = self.received
+        self._unacknowledged_bytes = 0
+        argv = [b"CLUSTER", b"COMPLETIONS", b"ACK", b"%d" % self._acknowledged]
+        if kept:
+            argv += [b"KEEP", *[b"%d" % index for index in kept]]
+        request = Request(argv, 0, True, 0)
+        request.pinned = True
+        return request
+
+    def _prepare_stream(self) -> None:
+        """Put an acknowledgement before the queued requests, if one is due."""
+        has_reads = has_pipelined_writes = False
+        for request in self.queue:
+            request.is_kept = False  # it may have been, on another connection
+            if request.is_retryable:
+                has_reads = True
+                continue
+            if request.group is not None:
+                has_reads = True
+            if request.sender is not None and request.sender.count > 1:
+                has_pipelined_writes = True
+        if has_reads:
+            self._reads_end = self._removed + len(self._sent) + len(self.queue) + 1
+        if has_pipelined_writes and self._reads_end > self._removed + self._answered:
+            kept = self._find_exposed_reads()
+            if kept:
+                self._prepend(self._make_acknowledgement(kept))
+                return
+        if (
+            self.received - self._acknowledged >= ACK_INTERVAL_REPLIES
+            or self._unacknowledged_bytes >= ACK_INTERVAL_BYTES
+        ):
+            self._prepend(self._make_acknowledgement([]))
+
+    def _prepend(self, request: Request) -> None:
+        self.queue.insert(0, request)
+        sent = self._removed + len(self._sent)
+        self._holds = [(count + 1 if count > sent else count, hold) for count, hold in self._holds]
+
+    def _find_exposed_reads(self) -> list[int]:
+        """Return the indices of unanswered reads that a queued write of their client follows.
+
+        They could not be repeated after that write. The indices allow for one more request before
+        the queue.
+        """
+        requests = self._sent[self._answered :] + self.queue
+        first_queued = len(requests) - len(self.queue)
+        index = self.received + 1
+        for request in requests:
+            index += request.reply_count
+        kept: list[int] = []
+        writers: dict[int, list[Sender]] = {}  # by slot
+        for at in range(len(requests) - 1, -1, -1):
+            request = requests[at]
+            if at == first_queued - 1:
+                index -= 1
+            sender = request.sender
+            if sender is not None and sender.count > 1:
+                senders = writers.get(request.slot)
+                is_followed = senders is not None and sender in senders
+                if is_followed and (request.is_retryable or request.group is not None):
+                    if not request.is_kept:
+                        request.is_kept = True
+                        kept.append(index - 1)
+                elif at >= first_queued and not request.is_retryable and not is_followed:
+                    writers.setdefault(request.slot, []).append(sender)
+            index -= request.reply_count
+        return kept
+
+    # Sending and receiving.
+
     def post(self, request: Request) -> None:
         """Queue a request. It is sent with others, at the end of the batch or before."""
         self.queue.append(request)
@@ -507,6 +639,8 @@ class Upstream:
             return
         if self._answered == len(self._sent):
             self.last_read_ns = self.dispatcher.engine.ended_ns
+        if self.stream:
+            self._prepare_stream()
         data = b"".join([request.encode() for request in self.queue])
         self._sent.extend(self.queue)
         self.queue.clear()
@@ -560,6 +694,7 @@ class Upstream:
     def _take(self, data: bytes) -> None:
         dispatcher = self.dispatcher
         self.last_read_ns = dispatcher.engine.ended_ns
+        self._unacknowledged_bytes += len(data)
         dispatcher.origin = self.process
         sent = self._sent
         at: i64 = self._answered
@@ -577,6 +712,11 @@ class Upstream:
                 if not wire:
                     continue
                 kind = wire[0]
+            if kind == ERROR and self.stream and wire.startswith(NOT_REPLICATED):
+                self.fail()  # the shard's records will tell
+                return
+            if request.group is not None:
+                self._extra_replies += len(request.group.replies) - 1
             at += 1
             self._answered = at
             if kind == ERROR and (
@@ -584,12 +724,14 @@ class Upstream:
                 or (request.is_retryable and wire.startswith(UNCONFIRMED))
             ):
                 self.is_stopped = True
+                self.is_outdated = self.is_outdated or wire == ROLE_CHANGED
                 if dispatcher.is_repeatable(request, wire):
                     self.refused.append((request, wire))
                     continue
             elif self.is_stopped:
                 self.executed_while_stopped.append(request)
-            if not request.is_retryable and request.sender is not None:
+            # What a stream's node has acknowledged survives it, so WAIT need not know.
+            if not request.is_retryable and request.sender is not None and not self.stream:
                 request.sender.wrote[self.target] = self.last_read_ns
             request.answer(wire)
             if self.is_closed:

@@ -17,7 +17,7 @@ from sentrio.node.client.errors import Unreachable
 if TYPE_CHECKING:
     from sentrio.cluster.router.discovery import Discovery
     from sentrio.cluster.router.dispatcher import Dispatcher
-    from sentrio.cluster.router.upstream import UpstreamNode
+    from sentrio.cluster.router.upstream import ServerInstance, UpstreamNode
 
 # A node is asked if a connection has waited this long for a reply, and no more often than that.
 PROBE_INTERVAL_NS: Final = 1_000_000_000
@@ -58,11 +58,20 @@ class Watchdog:
             self._asking.add(target)
             self._start(partial(self._probe, target))
 
+    def _disconnect_former(self, target: UpstreamNode, process: ServerInstance) -> None:
+        """End the connections to an earlier run of a node. After a power cut, they stay open."""
+        for pool in list(self._dispatcher.pools):
+            upstream = pool.upstreams.get(target)
+            if upstream is not None and upstream.sock is not None:
+                if process.run_id not in ("", upstream.process.run_id):
+                    upstream.fail()
+        self._dispatcher.flush()
+
     async def _probe(self, target: UpstreamNode) -> None:
         dispatcher = self._dispatcher
         try:
             with contextlib.suppress(Unreachable):
-                await self._discovery.identify(target)
+                self._disconnect_former(target, await self._discovery.identify(target))
         finally:
             self._asking.remove(target)
         if target.silent_since_ns:

@@ -22,6 +22,7 @@ from sentrio.node.engine.command import (
     Command,
 )
 from sentrio.node.engine.proxies import check_stopped, note_refusal
+from sentrio.node.engine.recording import STREAM_ENDED
 from sentrio.node.engine.session import (
     GATE_CACHING,
     GATE_MULTI,
@@ -102,6 +103,8 @@ def admit(session: Session, command: Command, argv: list[bytes]) -> Reply:
             return refuse(session, command, refusal)
     if not gate:
         return None
+    if session.stream is not None and session.stream.refuses(command):
+        return refuse(session, command, STREAM_ENDED)
     if gate & GATE_STOPPED:
         refusal = check_stopped(command, argv)
         if refusal is not None:

@@ -35,13 +35,24 @@ class CommandLog:
     [b'*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n*2\r\n$3\r\nDEL\r\n$1\r\nk\r\n']
     """
 
-    __slots__ = ("readers", "message_readers", "selected", "file_buffers", "backlogs")
+    __slots__ = (
+        "readers",
+        "message_readers",
+        "selected",
+        "is_held",
+        "held",
+        "file_buffers",
+        "backlogs",
+    )
 
     def __init__(self) -> None:
         self.readers: list[Reader] = []  # functions that take the encoded commands
         self.message_readers: list[Reader] = []  # the subset of `readers` that also gets messages
         # The database that the log has last selected. -1: the next command needs a SELECT.
         self.selected = -1
+        # While `is_held` is set, commands wait in `held` for :meth:`release` (:mod:`.recording`).
+        self.is_held = False
+        self.held: list[tuple[int, list[bytes]]] = []
         # Readers that buffer the log register functions here that return their sizes in bytes.
         self.file_buffers: list[Callable[[], int]] = []
         self.backlogs: list[Callable[[], tuple[int, int]]] = []
@@ -78,7 +89,9 @@ class CommandLog:
 
     def append_one(self, db: int, argv: list[bytes]) -> None:
         """Log one request that changes database ``db``. This is the fast path of :meth:`append`."""
-        if db == self.selected:
+        if self.is_held:
+            self.held.append((db, argv))
+        elif db == self.selected:
             wire = encode_request(argv)
             for reader in self.readers:
                 reader(wire)
@@ -90,6 +103,18 @@ class CommandLog:
 
         Only ``message_readers``, which are the replicas, get a request whose database is MESSAGE.
         """
+        if self.is_held:
+            self.held.extend(commands)
+        else:
+            self._write(commands, atomic)
+
+    def release(self) -> None:
+        """Log the held commands as one transaction."""
+        held = self.held
+        self.held = []
+        self._write(held, True)
+
+    def _write(self, commands: list[tuple[int, list[bytes]]], atomic: bool) -> None:
         if not self.readers or not commands:
             return
         for db, _ in commands:

@@ -41,6 +41,7 @@ from sentrio.node.engine.observers import EngineObservers
 from sentrio.node.engine.output_limits import OutputLimits
 from sentrio.node.engine.propagation import Propagation
 from sentrio.node.engine.proxies import is_shared
+from sentrio.node.engine.recording import Recorder
 from sentrio.node.engine.reply_marks import ACCESS_READ
 from sentrio.node.engine.session import (
     GATE_CACHING,
@@ -102,6 +103,7 @@ class Engine:
     suspension      the long-running script that has yielded to the event loop, if any
     observers       callbacks for executed commands (MONITOR, SLOWLOG, client tracking)
     propagation     collects the changes of commands, and appends them to `command_log`
+    recorder        logs the replies to a router's writes together with their changes
     output_limits   enforces client-output-buffer-limit
 
     Invariants:
@@ -139,6 +141,7 @@ class Engine:
         self.statistics = EngineStatistics()  # replaced by CONFIG RESETSTAT: keep no reference
         self.command_log = CommandLog()
         self.propagation = Propagation(self, keyspace, self.command_log)
+        self.recorder = Recorder(self.command_log)
         self.output_limits = OutputLimits(self)
         self.meter = SizeMeter(self)
 
@@ -283,7 +286,10 @@ class Engine:
                     self.reply(session, refusal)
                     return
                 if session.gate & ~GATE_RESTRICTED:
-                    self._execute_gated(session, command, argv)
+                    if session.stream is None:
+                        self._execute_gated(session, command, argv)
+                    else:
+                        self._execute_recorded(session, command, argv)
                     return
         reply = self.call(session, command, argv)
         start = len(session.out)
@@ -327,6 +333,16 @@ class Engine:
                 "Host: commands to Redis. This may be an attempt at Cross Protocol Scripting. "
                 f"Connection from {session.socket.address.decode(errors='replace')} aborted."
             )
+
+    def _execute_recorded(self, session: Session, command: Command, argv: list[bytes]) -> None:
+        """Run a command of a router's stream."""
+        self.recorder.begin_request(command)
+        try:
+            self._execute_gated(session, command, argv)
+            if session.blocked is not None:
+                self.recorder.note_blocked(session)
+        finally:
+            self.recorder.end()
 
     def _execute_gated(self, session: Session, command: Command, argv: list[bytes]) -> None:
         """Run a command of a session whose ``gate`` is not 0."""
@@ -415,6 +431,17 @@ class Engine:
             if refusal is not None:
                 self.blocking.end(wait, refusal)
                 return
+        if session.stream is None:
+            self._run_again(wait)
+            return
+        self.recorder.begin()
+        try:
+            self._run_again(wait)
+        finally:
+            self.recorder.end()
+
+    def _run_again(self, wait: Wait) -> None:
+        session = wait.session
         session.resumed = True
         touches_keys = self.keyspace.touches_keys
         self.keyspace.touches_keys = not session.gate & GATE_NO_TOUCH
@@ -453,6 +480,8 @@ class Engine:
         """
         start = len(session.out)
         size = self._apply_reply_mode(session, reply)
+        if session.stream is not None and reply is not NO_REPLY:
+            self.recorder.note_reply(session.stream, start)
         if session.marks.next and session.blocked is None:
             session.marks.add_reply(start, len(session.out))
         return size

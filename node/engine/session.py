@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from sentrio.node.engine.command import Command
     from sentrio.node.engine.engine import Engine
     from sentrio.node.engine.promises import Promises
+    from sentrio.node.engine.recording import RecordedStream
     from sentrio.node.engine.tracker import TrackingClient
     from sentrio.node.engine.transaction import Transaction
     from sentrio.node.keyspace.database import Database
@@ -45,6 +46,7 @@ GATE_CACHING: Final = 1 << 9  # CLIENT CACHING has changed GATE_READS for one co
 GATE_RESTRICTED: Final = 1 << 10  # the user does not have all rights
 GATE_IMPORT: Final = 1 << 11  # the client is another node that moves its slots to this one
 GATE_STOPPED: Final = 1 << 12  # a proxy has to repeat a request first, see :mod:`.proxies`
+GATE_STREAM: Final = 1 << 13  # the replies are recorded for a router, see :mod:`.recording`
 
 CLASS_NORMAL: Final = 0
 CLASS_REPLICA: Final = 1
@@ -114,6 +116,7 @@ class Session:
         "has_large_parts",
         "promises",
         "marks",
+        "stream",
         "deferred",
         "reply_mode",
         "socket",
@@ -171,6 +174,7 @@ class Session:
         # Replies that wait for another server, or for their confirmation. None: none ever did.
         self.promises: Promises | None = None
         self.marks = ReplyMarks()
+        self.stream: RecordedStream | None = None  # GATE_STREAM is set if and only if there is one
         # Messages that the running command has caused for this client. They follow its reply.
         self.deferred: list[bytes] = []
         self.reply_mode = REPLY_ON  # GATE_REPLY is set while this is anything else

@@ -178,9 +178,17 @@ class Suspension:
             self._messages = []
         engine.refresh()
         began = engine.ended_ns
+        if session.stream is not None:
+            engine.recorder.begin()
         self._inside = True
         outcome = self._worker.switch()
         self._inside = False
+        if session.stream is not None:
+            # The deferred calls precede the reply, and must find the changes logged.
+            if outcome is not _PAUSED:
+                reply = NO_REPLY if type(outcome) is _Failed else outcome
+                engine.recorder.note_early_reply(session, reply)
+            engine.recorder.end()
         self._running = session.running
         session.running = None
         engine.gated = None

@@ -630,6 +630,16 @@ class Hub:
         connection.watched = events
 
     def _execute(self, connection: Connection, requests: list[list[bytes]]) -> None:
+        if connection.session.stream is None:
+            self._execute_each(connection, requests)
+            return
+        self.engine.recorder.begin()  # so that the requests share one entry in the log
+        try:
+            self._execute_each(connection, requests)
+        finally:
+            self.engine.recorder.end()
+
+    def _execute_each(self, connection: Connection, requests: list[list[bytes]]) -> None:
         session = connection.session
         engine = self.engine
         until = max(self._turn_end, engine.ended_ns + MIN_SHARE_NS)
@@ -787,10 +797,15 @@ class Hub:
             connection = runnable.popleft()
             connection.is_runnable = False
             if not connection.closed:
+                is_recorded = connection.session.stream is not None
+                if is_recorded:
+                    self.engine.recorder.begin()
                 try:
                     self._execute_backlog(connection)
                 except Exception:
                     self._drop_after_bug(connection)
+                if is_recorded:
+                    self.engine.recorder.end()
                 self._add_pending(connection)
             # While a script is suspended, continue: backlogs are only postponed, and so stay ahead
             # of new requests.

@@ -202,11 +202,12 @@ class PubSub(Component):
             notify(channel, message, len(subscribers))
         return len(subscribers)
 
-    def _propagate(self, argv: list[bytes]) -> None:
+    def _propagate(self, ctx: Session, argv: list[bytes]) -> None:
         """Pass a PUBLISH or SPUBLISH on to the replicas, or to the other nodes of a cluster."""
         if self.engine.cluster is None:
             self.engine.propagation.log_message(argv)
         else:
+            self.engine.recorder.note_effect(ctx)
             self.engine.cluster.publish(argv)
 
     # Subscriptions.
@@ -417,7 +418,7 @@ class PubSub(Component):
     )
     def publish_command(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return how many times the message was sent on this server."""
-        self._propagate(argv)
+        self._propagate(ctx, argv)
         return self.publish(argv[1], argv[2])
 
     @GROUP.command(
@@ -434,7 +435,7 @@ class PubSub(Component):
     )
     def spublish_command(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return how many clients of this server the message was sent to."""
-        self._propagate(argv)
+        self._propagate(ctx, argv)
         return self.publish_shard(argv[1], argv[2])
 
     @GROUP.command(

@@ -94,6 +94,7 @@ NEW: Final = frozenset(
         *(b"lmovem", b"blmovem", b"sunioncard", b"sdiffcard"),  # of Redis 8.10
         *(b"delifeq", b"cluster|flushslot", b"clusterscan"),  # of Valkey 9
         b"cluster|slot-stats",  # of Redis 8.2 and Valkey 8
+        b"cluster|completions",  # our own
         *(b"cluster|migrateslots", b"cluster|getslotmigrations"),  # of Valkey 9
         *(b"cluster|cancelslotmigrations", b"cluster|syncslots"),
         *(b"cluster|migration", b"trimslots"),  # of Redis 8.4

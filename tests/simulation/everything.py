@@ -128,6 +128,22 @@ class Simulation:
     def cut(self, sources: Sequence[str], targets: Sequence[str]) -> None:
         self._network.cut |= {(source, target) for source in sources for target in targets}
 
+    def lose(self, source: str, target: str) -> None:
+        """Lose what one host sends on its open connections to another, which notices nothing."""
+        route = source, target
+        while self._network.lose_one(
+            lambda end: (end.host, end.peer.host) == route and not end.lost
+        ):
+            pass
+
+    def reset(self, one: str, other: str) -> None:
+        """Break all connections between two hosts."""
+        route = one, other
+        while self._network.reset_one(
+            lambda end: (end.host, end.peer.host) == route and not end.broken
+        ):
+            pass
+
     def heal(self) -> None:
         self._network.heal()
 

@@ -589,7 +589,7 @@ def test_a_router_port_hides_a_failover_during_a_move() -> None:
 
 
 @pytest.mark.long
-def test_a_router_repeats_unconfirmed_reads_and_passes_on_other_errors() -> None:
+def test_a_router_repeats_unconfirmed_requests_and_passes_on_other_errors() -> None:
     async def scenario(cluster: TwoShards) -> None:
         master, replica = cluster.first
         address = Address(cluster.second[0].host, ROUTER_PORT)
@@ -601,7 +601,7 @@ def test_a_router_repeats_unconfirmed_reads_and_passes_on_other_errors() -> None
                 master.host, [replica.host, cluster.sentinel.host], from_clients=False
             )
             written, read = await client.pipeline([("INCR", BUSY_KEY), ("GET", STILL_KEYS[0])])
-            assert written.text.startswith("UNCONFIRMED")
+            assert written == 1
             assert read == STILL_KEYS[0]
             await cluster.call(replica, "CONFIG", "SET", "min-sync-replicas", 1)
             with pytest.raises(ErrorReply, match="NOSYNCREPLICAS"):

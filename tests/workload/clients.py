@@ -61,7 +61,7 @@ REFUSALS: Final = (
 # Errors that leave it open: the router's, and those of a master that learns during a script that it
 # has been deposed, or that a replica has more data.
 UNKNOWN_OUTCOME_ERRORS: Final = (
-    "ERR Connection to the node was lost before its reply",
+    "UNCONFIRMED Connection to the node was lost before its reply",
     "UNBLOCKED ",
     "ERR Can not execute the command on a stale replica",
 )

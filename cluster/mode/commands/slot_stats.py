@@ -70,6 +70,7 @@ class SlotStatsCommand(ClusterFamily):
         if wanted == (self._stats is not None):
             return
         log = self.engine.command_log
+        self.engine.recorder.joins_requests = not wanted  # an entry of the log counts for one slot
         if self._stats is None:
             stats = SlotStats(self._redirector, self.engine.keyspace, lambda: self._replicas.online)
             self.engine.meter.observe(stats.observe, True)

@@ -1,0 +1,218 @@
+"""A shard's completion records: the replies to writes that routers may still ask for.
+
+The table is a part of the shard's data, and changes by entries in its log. An entry is one or more
+of these lines:
+
+    BEGIN <epoch> <serial> <horizon>        a new table, without streams
+    OPEN <stream>                           a router has connected
+    ADD <stream> <floor> <last> <length>    followed by that many bytes of records
+    CLOSE <stream>
+    TAKEOVER                                a new master: all streams are closed
+    DROP <stream>
+
+A stream's name is ``<serial>-<secret>``, and serials increase. Records are ``<index> <length>
+<reply>``, with indices up to ``last``. They stay unparsed until a router asks.
+
+The invariant is that **the table knows what it has forgotten.** A request without a record was not
+executed, unless its index is below the stream's *floor*, or the stream is missing and its serial is
+at most the *horizon*, or it belongs to another *epoch*. So each node may evict by itself.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final
+
+MAX_TABLE_BYTES: Final = 32 * 1024 * 1024
+MAX_STREAM_BYTES: Final = 8 * 1024 * 1024
+STREAM_OVERHEAD_BYTES: Final = 1024
+CHUNK_OVERHEAD_BYTES: Final = 128
+
+TAKEOVER: Final = b"TAKEOVER\n"
+
+
+def encode_begin(epoch: bytes, serial: int = 0, horizon: int = 0) -> bytes:
+    return b"BEGIN %b %d %d\n" % (epoch, serial, horizon)
+
+
+def encode_open(name: bytes) -> bytes:
+    return b"OPEN %b\n" % name
+
+
+def encode_add(name: bytes, floor: int, last: int, records: bytes) -> bytes:
+    return b"ADD %b %d %d %d\n%b" % (name, floor, last, len(records), records)
+
+
+def encode_close(name: bytes) -> bytes:
+    return b"CLOSE %b\n" % name
+
+
+def encode_drop(name: bytes) -> bytes:
+    return b"DROP %b\n" % name
+
+
+class StreamRecords:
+    """The records of one stream, as chunks with the last index that each may contain."""
+
+    __slots__ = ("floor", "chunks", "size")
+
+    def __init__(self, floor: int) -> None:
+        self.floor = floor
+        self.chunks: deque[tuple[int, bytes]] = deque()
+        self.size = STREAM_OVERHEAD_BYTES
+
+    def add(self, floor: int, last: int, records: bytes) -> None:
+        """Add a chunk, and remove those that are acknowledged or exceed the limit."""
+        chunks = self.chunks
+        if records:
+            chunks.append((last, records))
+            self.size += len(records) + CHUNK_OVERHEAD_BYTES
+        self.floor = max(self.floor, floor)
+        while chunks and (chunks[0][0] < self.floor or self.size > MAX_STREAM_BYTES):
+            last, records = chunks.popleft()
+            self.size -= len(records) + CHUNK_OVERHEAD_BYTES
+            self.floor = max(self.floor, last + 1)
+
+    def parse(self) -> dict[int, bytes]:
+        """Return the replies by index. Raises ValueError if a chunk is malformed."""
+        replies: dict[int, bytes] = {}
+        for _, records in self.chunks:
+            at = 0
+            while at < len(records):
+                middle = records.index(b" ", at)
+                start = records.index(b" ", middle + 1) + 1
+                end = start + int(records[middle + 1 : start - 1])
+                if not start <= end <= len(records):
+                    raise ValueError("a record is cut off")
+                replies[int(records[at:middle])] = records[start:end]
+                at = end
+        return replies
+
+
+class CompletionTable:
+    r"""The streams of one shard. ``epoch`` is empty while there is no table.
+
+    ``open`` and ``closed`` are in the order in which the streams became so. ``size`` is in bytes.
+
+    >>> table = CompletionTable()
+    >>> table.apply(encode_begin(b"e") + encode_open(b"1-a"))
+    >>> table.apply(encode_add(b"1-a", 0, 3, b"3 4 :7\r\n"))
+    >>> table.find(b"e", b"1-a")
+    (0, {3: b':7\r\n'})
+    >>> table.apply(encode_drop(b"1-a"))
+    >>> table.find(b"e", b"1-a"), table.find(b"e", b"2-b")
+    (None, (0, {}))
+    """
+
+    __slots__ = ("epoch", "serial", "horizon", "open", "closed", "size", "evictions")
+
+    def __init__(self) -> None:
+        self.epoch = b""
+        self.serial = 0  # the greatest of any stream
+        self.horizon = 0  # the greatest of a stream that was removed
+        self.open: dict[bytes, StreamRecords] = {}
+        self.closed: dict[bytes, StreamRecords] = {}
+        self.size = 0
+        self.evictions = 0  # streams that were removed to stay within the limit
+
+    def clear(self) -> None:
+        """Forget everything, including the epoch."""
+        self.epoch = b""
+        self.serial = self.horizon = self.size = 0
+        self.open = {}
+        self.closed = {}
+
+    def find(self, epoch: bytes, name: bytes) -> tuple[int, dict[int, bytes]] | None:
+        """Return a stream's floor and its replies by index, or None if nothing is known of it.
+
+        Raises ValueError if the name or the records are malformed.
+        """
+        if not epoch or epoch != self.epoch:
+            return None
+        stream = self.open.get(name) or self.closed.get(name)
+        if stream is not None:
+            return stream.floor, stream.parse()
+        # Its opening has not reached this log, and so nothing that followed it has.
+        return (0, {}) if read_serial(name) > self.horizon else None
+
+    def apply(self, entry: bytes) -> None:
+        """Apply an entry. Raises ValueError if it is malformed, and the caller must clear."""
+        at = 0
+        while at < len(entry):
+            end = entry.index(b"\n", at)
+            words = entry[at:end].split(b" ")
+            at = end + 1
+            if words[0] == b"ADD" and len(words) == 5:
+                end = at + int(words[4])
+                if not at <= end <= len(entry):
+                    raise ValueError("the records are cut off")
+                self.add(words[1], int(words[2]), int(words[3]), entry[at:end])
+                at = end
+            elif words[0] == b"BEGIN" and len(words) == 4:
+                self.clear()
+                self.epoch, self.serial, self.horizon = words[1], int(words[2]), int(words[3])
+            else:
+                self._apply_line(words)
+
+    def _apply_line(self, words: list[bytes]) -> None:
+        if words == [b"TAKEOVER"]:
+            self.closed.update(self.open)
+            self.open = {}
+        elif len(words) != 2 or words[0] not in (b"OPEN", b"CLOSE", b"DROP"):
+            raise ValueError(f"unknown line {words[0][:20]!r}")
+        elif words[0] == b"DROP":
+            self._drop(words[1])
+        elif words[0] == b"CLOSE":
+            if words[1] in self.open:
+                self.closed[words[1]] = self.open.pop(words[1])
+        elif self.epoch and words[1] not in self.open and words[1] not in self.closed:
+            self._insert(words[1], 0)
+            self._evict()
+
+    def add(self, name: bytes, floor: int, last: int, records: bytes) -> None:
+        """Apply what :func:`encode_add` returns for these arguments."""
+        if not self.epoch:
+            return
+        stream = self.open.get(name) or self.closed.get(name)
+        if stream is None:
+            # If it was evicted, so were its earlier records.
+            stream = self._insert(name, last if read_serial(name) <= self.horizon else 0)
+        self.size -= stream.size
+        stream.add(floor, last, records)
+        self.size += stream.size
+        if self.size > MAX_TABLE_BYTES:
+            self._evict()
+
+    def _insert(self, name: bytes, floor: int) -> StreamRecords:
+        self.serial = max(self.serial, read_serial(name))
+        stream = self.open[name] = StreamRecords(floor)
+        self.size += stream.size
+        return stream
+
+    def _drop(self, name: bytes) -> None:
+        stream = self.open.pop(name, None) or self.closed.pop(name, None)
+        if stream is not None:
+            self.size -= stream.size
+            self.horizon = max(self.horizon, read_serial(name))
+
+    def _evict(self) -> None:
+        while self.size > MAX_TABLE_BYTES:
+            self._drop(next(iter(self.closed or self.open)))
+            self.evictions += 1
+
+    def encode(self) -> bytes:
+        """Return an entry that produces this table, or b"" if there is none."""
+        if not self.epoch:
+            return b""
+        parts = [encode_begin(self.epoch, self.serial, self.horizon)]
+        for name, stream in (self.closed | self.open).items():
+            parts += [encode_open(name), encode_add(name, stream.floor, 0, b"")]
+            parts += [encode_add(name, 0, last, records) for last, records in stream.chunks]
+            if name in self.closed:
+                parts.append(encode_close(name))
+        return b"".join(parts)
+
+
+def read_serial(name: bytes) -> int:
+    """Return the serial in a stream's name. Raises ValueError."""
+    return int(name.partition(b"-")[0])

@@ -1,0 +1,260 @@
+"""Connects the completion records (:mod:`sentrio.cluster.machine.completions`) with the server.
+
+Only the recorded master of a shard with synchronous replication records. A stream lasts for one
+term of that master: when the role changes, its requests are refused, and the router opens another.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from hashlib import sha256
+from typing import TYPE_CHECKING, Final
+
+from sentrio.cluster.machine.completions import (
+    TAKEOVER,
+    CompletionTable,
+    encode_add,
+    encode_begin,
+    encode_close,
+    encode_drop,
+    encode_open,
+    read_serial,
+)
+from sentrio.cluster.machine.shard_slots import Succession
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.engine.information import Fields, Section
+from sentrio.node.engine.recording import NOT_KEPT, RecordedStream
+from sentrio.node.engine.reply_marks import ACCESS_READ, ACCESS_WRITE
+from sentrio.node.engine.session import GATE_STREAM, Session
+from sentrio.node.keyspace.logged_state import encode_entry
+
+if TYPE_CHECKING:
+    from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.node.protocol.resp import Reply
+
+COMPLETIONS: Final = b"sentrio-completions"
+RETENTION_NS: Final = 600_000_000_000  # of a closed stream
+MAX_DROPS_PER_TICK: Final = 1000
+
+# The first element of a reply to FETCH.
+FOUND: Final = b"found"
+UNKNOWN: Final = b"unknown"  # the shard has forgotten the stream
+ELSEWHERE: Final = b"elsewhere"  # the stream went to another shard
+LATER: Final = b"later"  # this node cannot speak for its shard now
+
+
+class CompletionLog(Component):
+    """The driver of :class:`CompletionTable`, which it registers as a :class:`LoggedState`."""
+
+    def __init__(self, cluster: ClusterMode) -> None:
+        super().__init__(cluster.engine)
+        self.table = CompletionTable()
+        self._cluster = cluster
+        self._sync = sync = cluster.sync
+        self._is_serving = False
+        self._is_enabled = sync.is_enabled
+        self._streams: dict[Session, RecordedStream] = {}
+        self._by_name: dict[bytes, RecordedStream] = {}  # those with a name
+        self._closed_ns: dict[bytes, int] = {}  # when this master saw them closed, oldest first
+        # Lines that wait until the log may grow. The table does not depend on their order.
+        self._unlogged: list[bytes] = []
+        self._acknowledged: dict[RecordedStream, None] = {}  # their floors are not logged yet
+        self._serial = 0
+        self._inherited_serial = 0  # streams up to this one went to earlier masters
+        self._secrets = 0
+        # Derived without a draw, so that a simulation's seed determines it.
+        self._key = sha256(repr(self.engine.keyspace.random.getstate()).encode()).digest()
+        self.engine.keyspace.logged_states[COMPLETIONS] = self
+        self.engine.recorder.make_entry = self._make_entry
+        sync.on_take_over.append(self._begin)
+        sync.on_event.append(self._check_role)
+
+    # The table.
+
+    def dump(self) -> bytes:
+        return self.table.encode()
+
+    def restore(self, entry: bytes) -> None:
+        if not self._is_serving:
+            self.table.clear()
+            self.replay(entry)
+
+    def replay(self, entry: bytes) -> None:
+        if self._is_serving:
+            return  # DEBUG LOADAOF
+        try:
+            self.table.apply(entry)
+        except ValueError as error:
+            self.table.clear()
+            self.engine.log.warning(f"The completion records are malformed, and ignored: {error}")
+
+    def _log(self, entry: bytes) -> None:
+        self.table.apply(entry)
+        self.engine.propagation.log_entry(COMPLETIONS, entry)
+
+    def _make_entry(self, stream: RecordedStream) -> list[bytes] | None:
+        last = stream.last_index
+        records = stream.take_records()
+        if not records:
+            return None
+        self._acknowledged.pop(stream, None)
+        self.table.add(stream.name, stream.floor, last, records)
+        return encode_entry(COMPLETIONS, encode_add(stream.name, stream.floor, last, records))
+
+    def _log_waiting(self) -> None:
+        """Log the waiting lines, unless a pause or a script demands that the log stays as it is."""
+        if self._unlogged and not self.engine.keyspace.expiry_inhibitors:
+            lines, self._unlogged = self._unlogged, []
+            self._log(b"".join(lines))
+
+    def _make_secret(self) -> bytes:
+        self._secrets += 1
+        return sha256(b"%b%d" % (self._key, self._secrets)).hexdigest()[:20].encode()
+
+    # Roles.
+
+    def _begin(self) -> None:
+        self._end_streams()
+        self._is_serving = True
+        if self.table.epoch and self._cluster.shard_log.succession() is Succession.COMPLETE:
+            self._log(TAKEOVER)
+        else:
+            self._log(encode_begin(self._make_secret()))
+        self._serial = self._inherited_serial = self.table.serial
+        self._closed_ns = dict.fromkeys(self.table.closed, self.engine.ended_ns)
+
+    def _check_role(self) -> None:
+        sync = self._sync
+        if sync.is_enabled != self._is_enabled or (self._is_serving and sync.in_sync is None):
+            self._is_enabled = sync.is_enabled
+            self._is_serving = self._is_serving and sync.in_sync is not None
+            self._end_streams()
+            if not sync.is_enabled:
+                self.table.clear()
+
+    def _end_streams(self) -> None:
+        self._unlogged = []
+        self._acknowledged = {}
+        self._closed_ns = {}
+        for session, stream in self._streams.items():
+            stream.is_ended = True
+            session.stream = stream
+            session.set_gate(GATE_STREAM, True)
+
+    # Streams.
+
+    def open(self, session: Session) -> None:
+        """Make a connection a stream, and reply with its ID, which is empty if it is not recorded.
+
+        The stream's first reply is the one after this.
+        """
+        name = stream_id = b""
+        if self._is_serving and self.table.epoch:
+            self._serial += 1
+            name = b"%d-%b" % (self._serial, self._make_secret())
+            shard = self._cluster.shard_log.shard_id().encode()
+            stream_id = b":".join((shard, self.table.epoch, name))
+            self._unlogged.append(encode_open(name))
+            self._log_waiting()
+        self.engine.reply(session, stream_id)
+        stream = self._streams[session] = RecordedStream(session, name)
+        stream.is_ended = self._sync.is_enabled and not name
+        if name:
+            self._by_name[name] = stream
+        if name or stream.is_ended:
+            session.stream = stream
+            session.set_gate(GATE_STREAM, True)
+
+    def is_open(self, session: Session) -> bool:
+        """Return whether a connection has been made a stream."""
+        return session in self._streams
+
+    def acknowledge(self, stream: RecordedStream, count: int) -> None:
+        """Forget the first ``count`` replies of a stream."""
+        stream.acknowledge(count)
+        records = self.table.open.get(stream.name)
+        if records is not None and records.chunks and not stream.is_ended:
+            self._acknowledged[stream] = None
+
+    def session_closed(self, session: Session) -> None:
+        stream = self._streams.pop(session, None)
+        if stream is None or not stream.name:
+            return
+        del self._by_name[stream.name]
+        if self._is_serving and not stream.is_ended:
+            # Only this master needs the records of requests that have logged nothing.
+            self.table.add(stream.name, stream.floor, stream.last_index, stream.encode_records())
+            self._unlogged.append(encode_close(stream.name))
+            self._closed_ns[stream.name] = self.engine.ended_ns
+
+    def fetch(self, session: Session, stream_id: bytes, start: int) -> Reply:
+        """End a stream, and return ``[FOUND, floor, index, reply, ...]`` from index ``start`` on.
+
+        Otherwise return ``[UNKNOWN]``, ``[ELSEWHERE]`` or ``[LATER]``. Raises ValueError.
+        """
+        shard, epoch, name = stream_id.split(b":")
+        sync = self._sync
+        myself = self._cluster.machine.myself
+        if shard.decode("latin-1") not in (self._cluster.shard_log.shard_id(), myself.shard):
+            return [ELSEWHERE]
+        if not sync.is_enabled and myself.is_master:
+            return [UNKNOWN]
+        if not self._is_serving or self.engine.suspension.is_active:
+            return [LATER]
+        # The reply acknowledges writes, so they need enough copies. Inherited ones have had them.
+        is_inherited = read_serial(name) <= self._inherited_serial
+        is_safe = is_inherited or self._cluster.shard_log.is_writable()
+        if not is_safe and sync.availability.is_postponing:
+            return [LATER]
+        stream = self._by_name.get(name)
+        if stream is not None and stream.session is not session and stream.session.close:
+            stream.session.close()
+        found = self.table.find(epoch, name)
+        if found is None:
+            return [UNKNOWN]
+        session.marks.next |= ACCESS_WRITE if is_safe and not is_inherited else ACCESS_READ
+        floor, replies = found
+        items: list[Reply] = [FOUND, floor]
+        for index, wire in replies.items():
+            if index >= start:
+                items += [index, wire if is_safe else NOT_KEPT]
+        return items
+
+    # Time.
+
+    def tick(self, now_ns: int) -> None:
+        if not self._is_serving or self.engine.keyspace.expiry_inhibitors:
+            return
+        for stream in self._acknowledged:
+            self._unlogged.append(encode_add(stream.name, stream.floor, stream.last_index, b""))
+        self._acknowledged = {}
+        for _ in range(min(len(self._closed_ns), MAX_DROPS_PER_TICK)):
+            name = next(iter(self._closed_ns))
+            is_evicted = name not in self.table.closed and name not in self.table.open
+            if not is_evicted and now_ns - self._closed_ns[name] < RETENTION_NS:
+                break
+            del self._closed_ns[name]
+            self._unlogged.append(encode_drop(name))
+        self._log_waiting()
+
+    def idle_time(self) -> float:
+        return MAX_IDLE_SECONDS
+
+    # INFO.
+
+    def sections(self) -> Sequence[Section]:
+        return (Section("Replication", self._collect),)
+
+    def reset_statistics(self) -> None:
+        self.table.evictions = 0
+
+    def _collect(self) -> Fields:
+        if not self._sync.is_enabled:
+            return []
+        table = self.table
+        unacknowledged = sum(stream.size for stream in self._by_name.values())
+        return [
+            ("sync_completion_streams", len(table.open) + len(table.closed)),
+            ("sync_completion_bytes", table.size + unacknowledged),
+            ("sync_completion_evictions", table.evictions),
+        ]

@@ -1,0 +1,79 @@
+"""Keeps published messages off the cluster bus until the shard's log is committed.
+
+A message may reveal a write that is then rolled back. And a router sends PUBLISH again if the shard
+has no record of it, so nobody may have received it by then.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from sentrio.node.engine.component import Component
+from sentrio.node.engine.information import Fields, Section
+from sentrio.node.replication.sync.confirmation import await_commit
+from sentrio.node.server.waiting import wait_for_script
+
+if TYPE_CHECKING:
+    from sentrio.cluster.mode.component import ClusterMode
+
+MAX_HELD_BYTES: Final = 64 * 1024 * 1024  # further messages reach only this node's subscribers
+MESSAGE_OVERHEAD_BYTES: Final = 128
+NO_COMMIT: Final = object()  # for a replica's message, which waits only for earlier ones
+
+
+class HeldMessages(Component):
+    """The messages that wait, in order. They are dropped if this master is replaced."""
+
+    def __init__(self, cluster: ClusterMode) -> None:
+        super().__init__(cluster.engine)
+        self._cluster = cluster
+        self._sync = cluster.sync
+        # Each with the in-sync set that must commit it, or NO_COMMIT, and whether it is sharded.
+        self._messages: list[tuple[object, bytes, bytes, bool]] = []
+        self._size = 0  # bytes, including the messages that the task has taken
+        self._dropped = 0
+        self._arrived = trio.Event()
+
+    def publish(self, channel: bytes, text: bytes, is_sharded: bool) -> None:
+        """Send a message to the other nodes, once all changes so far are committed."""
+        size = len(channel) + len(text) + MESSAGE_OVERHEAD_BYTES
+        # A script goes on after its master has been replaced, and still marks its replies.
+        if not self.engine.marks_replies and not self._size:
+            self._cluster.machine.gossip.publish(channel, text, is_sharded)
+        elif self._size > MAX_HELD_BYTES:
+            self._dropped += 1
+        else:
+            term = self._sync.in_sync if self.engine.marks_replies else NO_COMMIT
+            self._messages.append((term, channel, text, is_sharded))
+            self._size += size
+            self._arrived.set()
+
+    async def run(self) -> None:
+        sync = self._sync
+        while True:
+            await self._arrived.wait()
+            await wait_for_script(self.engine)
+            self._arrived = trio.Event()
+            messages, self._messages = self._messages, []
+            committed = sync.in_sync
+            is_committed = await await_commit(sync)
+            for term, channel, text, is_sharded in messages:
+                self._size -= len(channel) + len(text) + MESSAGE_OVERHEAD_BYTES
+                if (is_committed and term is committed) or term is NO_COMMIT or not sync.is_enabled:
+                    self._cluster.machine.gossip.publish(channel, text, is_sharded)
+                else:
+                    self._dropped += 1
+
+    def sections(self) -> Sequence[Section]:
+        return (Section("Replication", self._collect),)
+
+    def reset_statistics(self) -> None:
+        self._dropped = 0
+
+    def _collect(self) -> Fields:
+        if not self._sync.is_enabled:
+            return []
+        return [("sync_held_message_bytes", self._size), ("sync_dropped_messages", self._dropped)]

@@ -1,0 +1,254 @@
+"""Records the replies to a router's writes, so that it can ask for them after a failure.
+
+A connection of a router is a *stream*, and a request is known by the index of its reply there. The
+reply to a write is its *completion record* (RIFL, SOSP 2015). `docs/exactly-once.md` has the
+protocol. This module keeps its invariant: **a change and its record are in one transaction of the
+command log.**
+
+To that end the log is held back while a stream's request runs, and then released together with the
+record. Consecutive requests for keys share one transaction and one entry. Meanwhile the data are
+ahead of the log, so it is released before any command that could notice, such as WAIT or BGSAVE.
+
+A request that has changed nothing may run again, as long as no later one has changed anything. So
+its record is logged only with the stream's next change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from sentrio.node.engine.command import MAY_REPLICATE, NO_MANDATORY_KEYS, Command
+from sentrio.node.engine.meter import is_oversized
+from sentrio.node.engine.reply_marks import ACCESS_WRITE
+from sentrio.node.protocol.resp import NO_REPLY, Error, Reply, encode
+
+if TYPE_CHECKING:
+    from sentrio.node.engine.command_log import CommandLog
+    from sentrio.node.engine.session import Session
+
+MAX_RECORD_BYTES: Final = 1024 * 1024
+# Beyond this many bytes of unacknowledged replies, a stream keeps only short ones. Beyond twice as
+# many, it forgets all.
+MAX_UNACKNOWLEDGED_BYTES: Final = 8 * 1024 * 1024
+SHORT_REPLY_BYTES: Final = 256
+REPLY_OVERHEAD_BYTES: Final = 48
+# The record of a request that was executed, but whose reply is not kept.
+NOT_KEPT: Final = b""
+MINUS: Final = 45
+
+STREAM_ENDED: Final = Error(b"TRYAGAIN The node's role has changed. Open a new connection")
+
+
+class RecordedStream:
+    """The replies on one connection that its router has not acknowledged yet.
+
+    - ``name``: by which the shard knows it. Empty if the node does not record it.
+    - ``is_ended``: the node's role has changed since it was opened, so its requests are refused.
+    - ``floor``: the index of the first reply that is kept.
+    - ``size``: the bytes of the kept replies.
+    """
+
+    __slots__ = ("session", "name", "is_ended", "floor", "size", "_replies", "_wanted", "_early")
+
+    def __init__(self, session: Session, name: bytes) -> None:
+        self.session = session
+        self.name = name
+        self.is_ended = False
+        self.floor = 0
+        self.size = 0
+        self._replies: list[bytes] = []
+        self._wanted: list[int] = []  # the indices of the replies that the next entry must have
+        self._early: bytes | None = None  # the record of a request that has no reply yet
+
+    @property
+    def next_index(self) -> int:
+        """The index of the next reply."""
+        return self.floor + len(self._replies)
+
+    @property
+    def last_index(self) -> int:
+        """The greatest index that :meth:`encode_records` may name."""
+        return self.next_index - (self._early is None)
+
+    def refuses(self, command: Command) -> bool:
+        """Return whether a request must not run, because it would not be recorded."""
+        if not self.is_ended:
+            return False
+        transaction = self.session.transaction
+        if transaction is not None and command.name == b"exec":
+            return any(_needs_stream(queued.command) for queued in transaction.queue)
+        return _needs_stream(command)
+
+    def add(self, wire: bytes, is_wanted: bool) -> None:
+        """Keep the next reply. ``is_wanted``: it is logged with the next entry."""
+        if self.size > MAX_UNACKNOWLEDGED_BYTES:
+            if self.size > 2 * MAX_UNACKNOWLEDGED_BYTES:
+                self.acknowledge(self.next_index)
+            elif len(wire) > SHORT_REPLY_BYTES:
+                wire = NOT_KEPT
+        if is_wanted:
+            self._wanted.append(self.floor + len(self._replies))
+        self._replies.append(wire)
+        self.size += len(wire) + REPLY_OVERHEAD_BYTES
+
+    def add_early(self, wire: bytes) -> None:
+        """Have the next entry record a request whose reply will be queued later."""
+        self._early = wire
+
+    def keep(self, index: int) -> None:
+        """Have the reply with this index logged, although its request only reads."""
+        if index >= self.floor and len(self._wanted) < MAX_UNACKNOWLEDGED_BYTES // 8:
+            self._wanted.append(index)
+
+    def acknowledge(self, count: int) -> None:
+        """Forget the first ``count`` replies of the stream."""
+        known = min(count - self.floor, len(self._replies))
+        if known <= 0:
+            return
+        for at in range(known):
+            self.size -= len(self._replies[at]) + REPLY_OVERHEAD_BYTES
+        del self._replies[:known]
+        self.floor += known
+        if self._wanted:
+            self._wanted = [index for index in self._wanted if index >= self.floor]
+
+    def encode_records(self) -> bytes:
+        """Return the records that are not logged yet, each as ``<index> <length> <reply>``."""
+        end = self.next_index
+        parts: list[bytes] = []
+        for index in self._wanted:
+            if index < end:
+                wire = self._replies[index - self.floor]
+                parts.append(b"%d %d %b" % (index, len(wire), wire))
+        if self._early is not None:
+            parts.append(b"%d %d %b" % (end, len(self._early), self._early))
+        return b"".join(parts)
+
+    def take_records(self) -> bytes:
+        """Like :meth:`encode_records`, for records that the caller logs."""
+        records = self.encode_records()
+        end = self.next_index
+        self._wanted = [index for index in self._wanted if index >= end]
+        self._early = None
+        return records
+
+
+class Recorder:
+    """Holds the command log while requests of streams run, and adds their records to it.
+
+    Calls of :meth:`begin` and :meth:`end` nest: a write may serve another stream's blocked request.
+    The outermost :meth:`end` releases the log.
+
+    - ``make_entry``: returns the request that logs a stream's new records, or None.
+    - ``joins_requests``: consecutive requests may share an entry.
+    """
+
+    __slots__ = ("make_entry", "joins_requests", "_log", "_depth", "_writers", "_is_due", "_joins")
+
+    def __init__(self, log: CommandLog) -> None:
+        self.make_entry: Callable[[RecordedStream], list[bytes] | None] | None = None
+        self.joins_requests = True
+        self._log = log
+        self._depth = 0
+        self._writers: list[RecordedStream] = []  # those that may have written since the release
+        self._is_due = False  # records must be logged even if the data have not changed
+        self._joins: dict[Command, bool] = {}  # cache of _may_join()
+
+    def begin(self) -> None:
+        """Hold the log until the matching :meth:`end`."""
+        self._depth += 1
+        self._log.is_held = True
+
+    def begin_request(self, command: Command) -> None:
+        """Like :meth:`begin`, but first release the log if the command could see it lag."""
+        if self._writers or self._log.held:
+            joins = self._joins.get(command)
+            if joins is None:
+                joins = self._joins[command] = _may_join(command)
+            if not joins or not self.joins_requests:
+                self._release()
+        self._depth += 1
+        # The other commands take snapshots and offsets, and expect their own entries to be logged.
+        self._log.is_held = _needs_stream(command) or command.name in (b"exec", b"multi")
+
+    def end(self) -> None:
+        """Log what has been held back, unless an outer call of :meth:`begin` continues."""
+        self._depth -= 1
+        if not self._depth:
+            self._release()
+        self._log.is_held = self._depth > 0
+
+    def _release(self) -> None:
+        log = self._log
+        if self._writers:
+            make_entry = self.make_entry
+            if make_entry is not None and (log.held or self._is_due):
+                for stream in self._writers:
+                    entry = make_entry(stream)
+                    if entry is not None:
+                        log.held.append((stream.session.db.index, entry))
+            self._writers = []
+            self._is_due = False
+        if log.held:
+            log.release()
+
+    def note_reply(self, stream: RecordedStream, start: int) -> None:
+        """Keep the reply that has just been queued, from item ``start`` of ``Session.out``."""
+        if not stream.name:
+            return
+        session = stream.session
+        out = session.out
+        wire = NOT_KEPT
+        if len(out) == start + 1:
+            if len(out[start]) <= MAX_RECORD_BYTES:
+                wire = out[start]
+        elif len(out) > start and len(out[start + 1]) <= MAX_RECORD_BYTES:
+            wire = b"".join(out[start:])
+        if session.marks.next & ACCESS_WRITE:
+            stream.add(wire, True)
+            if self._depth:
+                self._note_writer(stream)
+        else:
+            # A refused write must not be repeated after a later one that was executed.
+            stream.add(wire, len(wire) > 0 and wire[0] == MINUS)
+
+    def note_blocked(self, session: Session) -> None:
+        """Record a write that goes on in the background (MIGRATE) as executed, without a reply."""
+        if session.marks.next & ACCESS_WRITE and not session.engine.suspension.is_active:
+            self._is_due = True
+            self.note_early_reply(session, NO_REPLY)
+
+    def note_early_reply(self, session: Session, reply: Reply) -> None:
+        """Record a request before its reply is queued. NO_REPLY: the reply is not known."""
+        stream = session.stream
+        if stream is not None and (self._log.held or self._is_due):
+            protocol = session.protocol
+            is_kept = reply is not NO_REPLY and not is_oversized(reply, protocol, MAX_RECORD_BYTES)
+            stream.add_early(encode(reply, protocol) if is_kept else NOT_KEPT)
+            self._note_writer(stream)
+
+    def note_effect(self, session: Session) -> None:
+        """Have the running request recorded, because it has an effect that is not in the log."""
+        client = session.caller or session
+        if client.stream is not None and client.stream.name:
+            client.marks.next |= ACCESS_WRITE
+            self._is_due = True
+
+    def _note_writer(self, stream: RecordedStream) -> None:
+        if not self._writers or self._writers[-1] is not stream:
+            self._writers.append(stream)
+
+
+def _needs_stream(command: Command) -> bool:
+    """Return whether a command reads or writes data, or publishes."""
+    return command.access != 0 or command.flags & MAY_REPLICATE != 0
+
+
+def _may_join(command: Command) -> bool:
+    """Return whether a command works on its keys alone, so that it cannot see the log lag."""
+    if command.name == b"multi":
+        return True
+    if not command.access or command.flags & NO_MANDATORY_KEYS or command.name == b"migrate":
+        return False
+    return len(command.spec.keys) > 0

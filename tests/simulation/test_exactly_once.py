@@ -1,0 +1,293 @@
+"""A router's requests are executed once, at whichever step their master fails.
+
+`docs/exactly-once.md` describes the protocol. All scenarios run whole servers in virtual time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import closing
+from typing import Final
+
+import pytest
+import trio
+
+from sentrio.cluster.mode import completion_log
+from sentrio.cluster.mode.completion_log import CompletionLog
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply, Word
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply
+from sentrio.node.client.login import Credentials
+from sentrio.node.engine.component import find_component
+from sentrio.node.engine.recording import MAX_RECORD_BYTES
+from tests.simulation.everything import Node, Simulation
+from tests.simulation.two_shards import BUSY_KEY, TwoShards, run_scenario
+from tests.suites import long
+from tests.workload.platform import Process
+
+Pipeline = Sequence[Sequence[Word]]
+
+KEY: Final = BUSY_KEY
+QUEUE: Final = b"{b}queue"
+SCRIPT: Final = "for i = 1, ARGV[1] do redis.call('PING') end return redis.call('INCR', KEYS[1])"
+# Requests that increment KEY twice.
+MIXED: Final[Pipeline] = [
+    *[("GET", KEY), ("INCR", KEY), ("GET", KEY), ("LPUSH", KEY, "x")],
+    *[("MULTI",), ("INCR", KEY), ("PUBLISH", "news", "once"), ("EXEC",)],
+]
+
+
+class Scene:
+    """A router in front of two shards. ``KEY`` belongs to ``master``."""
+
+    def __init__(self, cluster: TwoShards) -> None:
+        assert isinstance(cluster.platform, Simulation)
+        self.simulation = cluster.platform
+        self.cluster = cluster
+        self.master, self.replica = cluster.first
+        seeds = ",".join(f"{node.host}:{cluster.platform.port}" for node in cluster.nodes)
+        self.router = cluster.create("router", "router", [f"cluster {seeds}"])
+
+    def connect(self, server: Process | None = None) -> closing[AsyncConnection]:
+        platform = self.cluster.platform
+        address = Address((server or self.router).host, platform.port)
+        return closing(AsyncConnection(platform.connector, address, Credentials(), 60))
+
+    def lose_replies(self) -> None:
+        """Let the master go on, but nothing that it sends reach the router."""
+        self.simulation.lose(self.master.host, self.router.host)
+
+    def lose_writes(self) -> None:
+        """Let the master go on, but nothing that it sends reach its replica."""
+        self.simulation.lose(self.master.host, self.replica.host)
+
+    def kill(self) -> None:
+        """Kill the master, and let its peers know."""
+        for peer in (self.router, self.replica):
+            self.simulation.reset(self.master.host, peer.host)
+        self.master.crash(power=False)
+
+    async def send_and_kill(self, client: AsyncConnection, pipeline: Pipeline) -> list[Reply]:
+        """Return the replies to requests whose master is killed after it has executed them."""
+
+        async def kill() -> None:
+            await trio.sleep(0.3)
+            self.kill()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(kill)
+            return await client.pipeline(pipeline)
+        raise AssertionError("unreachable")
+
+
+def play(scenario: Callable[[Scene, AsyncConnection], Awaitable[None]], *lines: str) -> None:
+    """Run a scenario with a client whose connections to the master are open."""
+
+    async def prepare(cluster: TwoShards) -> None:
+        scene = Scene(cluster)
+        scene.router.start()
+        await cluster.order(scene.router, "DEL", KEY)
+        with scene.connect() as client:
+            assert await client.call("BLPOP", QUEUE, "0.01") is None
+            await client.pipeline([("MULTI",), ("EXEC",)])  # the router checks this right once
+            await scenario(scene, client)
+
+    run_scenario(prepare, *lines)
+
+
+def get_log(node: Process) -> CompletionLog:
+    assert isinstance(node, Node)
+    return find_component(node.engine.components, CompletionLog)
+
+
+def count_calls(node: Process, name: bytes) -> int:
+    assert isinstance(node, Node)
+    return node.engine.table.commands[name].calls
+
+
+async def check_mixed(scene: Scene, client: AsyncConnection, loss: Callable[[], None]) -> None:
+    with scene.connect(scene.cluster.second[0]) as subscriber:
+        await subscriber.call("SUBSCRIBE", "news")
+        loss()
+        missing, first, read, wrong, *_, (second, _) = await scene.send_and_kill(client, MIXED)
+        assert count_calls(scene.replica, b"incr") == 2, "executed twice"
+        assert (missing, first, read, wrong.code, second) == (None, 1, b"1", "WRONGTYPE", 2)
+        assert await client.pipeline([("GET", KEY), ("WAIT", 0, 0)]) == [b"2", 0]
+        await trio.sleep(0.5)
+        # Each call returns the next message, or else the reply to a PING.
+        assert await subscriber.call("PING") == [b"message", b"news", b"once"]
+        assert await subscriber.call("PING") == [b"pong", b""]
+
+
+@pytest.mark.parametrize("loss", [Scene.lose_replies, Scene.lose_writes])
+def test_a_pipeline_is_executed_once(loss: Callable[[Scene], None]) -> None:
+    play(lambda scene, client: check_mixed(scene, client, lambda: loss(scene)))
+
+
+@pytest.mark.long
+def test_a_shard_that_logs_no_records_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(CompletionLog, "_make_entry", lambda self, stream: None)
+    with pytest.raises(AssertionError, match="executed twice"):
+        play(lambda scene, client: check_mixed(scene, client, scene.lose_replies))
+
+
+@pytest.mark.parametrize("timeout", [0, long(0.2)])
+def test_a_blocked_pop_gets_its_element(timeout: float) -> None:
+    """With a timeout, the router's own ends before the failover."""
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        async def push() -> None:
+            await trio.sleep(0.1)
+            scene.lose_replies()
+            await scene.cluster.call(scene.master, "RPUSH", QUEUE, "first", "second")
+            await trio.sleep(0.1 + 10 * timeout)
+            scene.kill()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(push)
+            assert await client.call("BLPOP", QUEUE, str(timeout)) == [QUEUE, b"first"]
+        assert await client.call("LRANGE", QUEUE, 0, -1) == [b"second"]
+
+    play(scenario)
+
+
+@pytest.mark.long
+def test_a_suspended_script_is_executed_once() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        scene.lose_replies()
+        calls = round(0.05 / scene.cluster.platform.call_seconds)
+        assert await scene.send_and_kill(client, [("EVAL", SCRIPT, 1, KEY, calls)]) == [1]
+        assert count_calls(scene.replica, b"eval") == 0
+
+    play(scenario)
+
+
+@pytest.mark.long
+def test_a_read_that_is_already_sent_is_recorded_for_a_later_write() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        scene.lose_replies()
+        stream = await scene.cluster.platform.connector.connect(
+            scene.router.host, scene.cluster.platform.port, "", 1
+        )
+        for request in (b"GET %b\r\n" % KEY, b"INCR %b\r\n" % KEY):
+            await stream.send_all(request)
+            await trio.sleep(0.1)
+        await scene.send_and_kill(client, [("PING",)])
+        received = b""
+        while received.count(b"\n") < 2:
+            received += await stream.receive_some()
+        assert received == b"$-1\r\n:1\r\n"
+
+    play(scenario)
+
+
+@pytest.mark.long
+def test_a_reply_that_was_not_kept_is_unconfirmed() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.call("RPUSH", QUEUE, b"x" * (MAX_RECORD_BYTES + 1), "second")
+        scene.lose_replies()
+        popped, count = await scene.send_and_kill(client, [("LPOP", QUEUE), ("INCR", KEY)])
+        assert (popped.code, count) == ("UNCONFIRMED", 1)
+        assert await client.call("LLEN", QUEUE) == 1
+
+    play(scenario)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("key_by_key", [False, True])
+def test_the_shard_that_executed_a_write_is_asked_after_its_slot_has_moved(
+    key_by_key: bool,
+) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        async def move() -> None:
+            await trio.sleep(0.1)
+            await scene.cluster.move(scene.cluster.second, key_by_key=key_by_key)
+            scene.kill()
+
+        scene.lose_replies()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(move)
+            assert await client.call("INCR", KEY) == 1
+        assert await client.call("GET", KEY) == b"1"
+
+    play(scenario)
+
+
+@pytest.mark.long
+def test_records_survive_a_rewrite_and_a_restart_of_all_members() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        async def restart() -> None:
+            await trio.sleep(0.1)
+            for node in scene.cluster.first:
+                await scene.cluster.order(node, "BGREWRITEAOF")
+            await trio.sleep(1)
+            for node in scene.cluster.first:
+                node.crash(power=True)
+            scene.cluster.repair()
+
+        scene.lose_replies()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(restart)
+            assert await client.call("INCR", KEY) == 1
+        assert await client.call("GET", KEY) == b"1"
+
+    play(scenario, "appendfsync always")
+
+
+@pytest.mark.long
+def test_watched_transactions_return_their_reply_or_null() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        transaction = [("MULTI",), ("INCR", KEY), ("EXEC",)]
+        for loss, reply in ((scene.lose_replies, [1]), (scene.lose_writes, None)):
+            await client.call("WATCH", KEY)
+            loss()
+            assert (await scene.send_and_kill(client, transaction))[-1] == reply
+            assert await client.call("GET", KEY) == b"1"
+            scene.cluster.repair()
+            await scene.cluster.settle()
+            scene.master, scene.replica = scene.replica, scene.master
+
+    play(scenario)
+
+
+def test_the_table_stays_small(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Unpipelined reads are not logged, acknowledged records freed, and closed streams dropped."""
+    monkeypatch.setattr(completion_log, "RETENTION_NS", 500_000_000)
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        table = get_log(scene.replica).table
+        for _ in range(2):
+            await client.call("GET", KEY)
+            await client.call("SET", KEY, "value")
+        replies = [each for stream in table.open.values() for each in stream.parse().values()]
+        assert replies.count(b"+OK\r\n") == 2
+        assert b"$5\r\nvalue\r\n" not in replies
+        await scene.cluster.wait_until(lambda: not any(each.chunks for each in table.open.values()))
+        scene.router.crash(power=False)
+        await scene.cluster.wait_until(lambda: table.size == 0)
+
+    play(scenario)
+
+
+def test_the_command_needs_a_login_but_no_rights_and_ends_the_stream() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        words = ("CLUSTER", "COMPLETIONS")
+        with pytest.raises(ErrorReply):
+            await client.call(*words, "ACK", 1000)  # over a connection that others use, too
+        with scene.connect(scene.master) as first, scene.connect(scene.master) as second:
+            await first.call("ACL", "SETUSER", "counter", "on", ">secret", "~*", "+incr")
+            await second.call("PING")
+            await first.call("CONFIG", "SET", "requirepass", "other")
+            with scene.connect(scene.master) as stranger, pytest.raises(ErrorReply, match="NOAUTH"):
+                await stranger.call(*words, "OPEN")
+            for each in (first, second):
+                await each.call("AUTH", "counter", "secret")
+            stream = await first.call("CLUSTER", "COMPLETIONS", "OPEN")
+            await first.pipeline([("INCR", KEY), ("INCR", KEY)])
+            streams = len(get_log(scene.master).table.open)
+            assert await second.call(*words, "FETCH", stream, 1) == [b"found", 0, 1, b":2\r\n"]
+            await scene.cluster.wait_until(lambda: len(get_log(scene.master).table.open) < streams)
+            assert await second.call(*words, "FETCH", b"other:" * 2 + b"1-a", 0) == [b"elsewhere"]
+
+    play(scenario)
