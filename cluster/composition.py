@@ -16,6 +16,8 @@ from sentrio.cluster.mode.commands.slot_imports import SlotImportCommands
 from sentrio.cluster.mode.commands.slot_moves import SlotMoveCommands
 from sentrio.cluster.mode.commands.slot_stats import SlotStatsCommand
 from sentrio.cluster.mode.commands.slots import SlotCommands
+from sentrio.cluster.mode.sharing.routers import RouterRegistry
+from sentrio.cluster.mode.sharing.settings import SettingsCommand
 from sentrio.node.config import ConfigFileError
 from sentrio.node.engine.component import Component
 
@@ -53,4 +55,6 @@ def install_cluster(server: Server, node: NodeComponents) -> list[Component]:
         SlotMoveCommands(engine, None, None),
         SlotImportCommands(engine, None, None),
         CompletionCommands(engine, None),
+        SettingsCommand(engine, None),
+        RouterRegistry(engine, None),
     ]

@@ -77,6 +77,7 @@ KEY_GROUPS: Final[Sequence[Group]] = (commands.GROUP, dump.GROUP, expiry_command
 class NodeComponents(NamedTuple):
     """The components of a data node that an extension, such as cluster mode, builds on."""
 
+    access: AccessControl
     child: ForkChild
     debugging: Debugging
     loading: Loading
@@ -84,6 +85,7 @@ class NodeComponents(NamedTuple):
     pause: Pause
     pubsub: PubSub
     replication: Replication
+    scripts: Scripts
     telemetry: Telemetry
     tracking: Tracking
 
@@ -138,6 +140,7 @@ def _make_components(
 
     housekeeping = [Expiration(server), LazyFree(server), Eviction(server)]
     connections = Connections(server, mode, lambda: b"replica" if role.is_replica else b"master")
+    access = AccessControl(server, connections)
     tracking = Tracking(server)
     pubsub = PubSub(server)
     pause = Pause(server)
@@ -166,7 +169,7 @@ def _make_components(
         Information(server, mode, count_replicated=replication.count_bytes),
         *housekeeping,
         connections,
-        AccessControl(server, connections),
+        access,
         Clients(server),
         tracking,
         ClientLimits(server),
@@ -196,5 +199,15 @@ def _make_components(
     ]
     replication.begin()
     return components, NodeComponents(
-        child, debugging, loading, migration, pause, pubsub, replication, telemetry, tracking
+        access,
+        child,
+        debugging,
+        loading,
+        migration,
+        pause,
+        pubsub,
+        replication,
+        scripts,
+        telemetry,
+        tracking,
     )

@@ -283,6 +283,8 @@ class GossipProtocol:
         if receiver.flags & (ADDRESSES | VALKEY):
             packet.client_addresses = myself.client_addresses.text
             packet.for_valkey = not receiver.flags & ADDRESSES
+        if receiver.flags & ADDRESSES:
+            packet.digest = self._machine.anti_entropy.table.digest
         now = self._machine.now
         packet.forgotten = [
             (name, (until - now) // 1000)
@@ -322,6 +324,8 @@ class GossipProtocol:
             machine.election.count_vote(sender, packet)
         elif kind == message.MFSTART:
             machine.manual_failover.pause_for(sender)
+        elif kind == message.MODULE and packet.message:
+            machine.anti_entropy.process(link, sender, packet.message)
         elif kind == message.UPDATE:
             about = state.find(packet.subject)
             if about is not None and about is not state.myself:
@@ -396,6 +400,9 @@ class GossipProtocol:
         machine.ownership.process_claim(sender, packet)
         self._process_gossip(packet, sender)
         self._learn_extensions(sender, packet)
+        # A node's first ping after its start has no extensions, because it knows no capabilities.
+        if sender.flags & ADDRESSES and packet.shard is not None:
+            machine.anti_entropy.compare(link, packet.digest)
 
     def _learn_own_address(self, link: ClusterLink, kind: int) -> None:
         """Learn this node's address from an inbound link.

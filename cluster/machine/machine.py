@@ -27,6 +27,7 @@ The parts:
 - :mod:`.replica_migration`: replica migration
 - :mod:`.slot_moves`: slots that move with all their keys
 - :mod:`.shard_slots`: slots under synchronous replication
+- :mod:`.anti_entropy`: settings and routers, which all nodes share
 
 Behaviour follows ``cluster.c`` of Redis 7.2 and the cluster specification.
 """
@@ -36,6 +37,7 @@ from __future__ import annotations
 from random import Random
 from typing import Final
 
+from sentrio.cluster.machine.anti_entropy import AntiEntropy
 from sentrio.cluster.machine.election import Election
 from sentrio.cluster.machine.failure import FailureDetector
 from sentrio.cluster.machine.gossip import GossipProtocol
@@ -247,6 +249,7 @@ class Machine:
         self.replica_migration = ReplicaMigration(self)
         self.slot_moves = SlotMoves(self, migration_driver)
         self.shard = ShardSlots(self, shard_driver or ShardDriver())
+        self.anti_entropy = AntiEntropy(self)
 
     @property
     def myself(self) -> ClusterNode:

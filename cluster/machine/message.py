@@ -13,6 +13,8 @@ All numbers are big-endian. Texts of fixed width are padded with zero bytes.
 - PUBLISH, PUBLISHSHARD: two lengths, the channel, the message.
 - UPDATE: a config epoch, a node's name, and the node's slots.
 - FAILOVER_AUTH_REQUEST, FAILOVER_AUTH_ACK, MFSTART: an empty body.
+- MODULE: a module's ID, the length and type of its payload, and the payload. Our nodes exchange the
+  shared table under an ID of their own (:mod:`.anti_entropy`), and ignore those of other modules.
 
 :func:`decode` is strict: the length in the header must match the content, names must be valid, and
 the sender's address must be one that can be looked up. It skips extensions of unknown types. It
@@ -63,6 +65,9 @@ EXTENSION_IPV6: Final = 5
 EXTENSION_PORT: Final = 6
 EXTENSION_TLS_PORT: Final = 7
 EXTENSION_ADDRESSES: Final = 0x5E17  # the text of the sender's ClientAddresses
+EXTENSION_DIGEST: Final = 0x5E18  # of the sender's shared table, sent like EXTENSION_ADDRESSES
+
+MODULE_ID: Final = b"Sentrio\0"
 
 NAME_LENGTH: Final = 40
 NO_NAME: Final = bytes(NAME_LENGTH)
@@ -75,6 +80,7 @@ _EXTENSION: Final = struct.Struct(">IHxx")
 _FORGOTTEN: Final = struct.Struct(">40sQ")
 _PORT: Final = struct.Struct(">H6x")
 _LENGTHS: Final = struct.Struct(">II")
+_MODULE: Final = struct.Struct(">8sIx")
 _UPDATE: Final = struct.Struct(">Q40s2048s")
 
 HEADER_SIZE: Final = _HEADER.size
@@ -165,6 +171,7 @@ class Packet:
         "client_addresses",
         "for_valkey",
         "forgotten",
+        "digest",
         "subject",
         "channel",
         "message",
@@ -202,13 +209,14 @@ class Packet:
         self.for_valkey = False  # send them in Valkey's extensions, which have no room for networks
         # Removed nodes: the name, and for how many seconds gossip about it is to be ignored.
         self.forgotten: list[tuple[str, int]] = []
+        self.digest = 0  # of the sender's shared table
 
         # FAIL and UPDATE: the name of the node that they are about. UPDATE: its epoch and slots.
         self.subject = ""
         self.subject_epoch = 0
         self.subject_slots = NO_SLOTS
 
-        # PUBLISH and PUBLISHSHARD.
+        # PUBLISH and PUBLISHSHARD. MODULE has only a message, which is empty for other modules.
         self.channel = b""
         self.message = b""
 
@@ -250,6 +258,8 @@ def encode(packet: Packet) -> bytes:
         count = 1
     elif packet.type == UPDATE:
         body = _UPDATE.pack(packet.subject_epoch, packet.subject.encode(), packet.subject_slots)
+    elif packet.type == MODULE and packet.message:
+        body = _MODULE.pack(MODULE_ID, len(packet.message)) + packet.message
     else:
         body = b""
     return (
@@ -301,6 +311,8 @@ def _encode_extensions(packet: Packet) -> list[bytes]:
         found.append(_extension(EXTENSION_FORGOTTEN, _FORGOTTEN.pack(name.encode(), seconds)))
     if packet.shard is not None:
         found.append(_extension(EXTENSION_SHARD, packet.shard.encode()))
+    if packet.digest:
+        found.append(_extension(EXTENSION_DIGEST, packet.digest.to_bytes(8, "big")))
     if packet.for_valkey:
         found += _encode_for_valkey(packet.client_addresses)
     elif packet.client_addresses:
@@ -394,6 +406,8 @@ def decode(data: bytes) -> Packet:
         _expect(data, 0)
     elif kind != MODULE:
         raise Malformed(f"unknown type {kind}")
+    elif data.startswith(MODULE_ID, HEADER_SIZE):
+        packet.message = data[HEADER_SIZE + _MODULE.size :]
     return packet
 
 
@@ -442,6 +456,8 @@ def _decode_extension(packet: Packet, type: int, data: bytes) -> None:
         packet.shard = _name(data[:NAME_LENGTH])
     elif type == EXTENSION_ADDRESSES:
         packet.client_addresses = _word(data, _PRINTABLE_BYTES) or ""
+    elif type == EXTENSION_DIGEST:
+        packet.digest = int.from_bytes(data[:8], "big")
     elif type == EXTENSION_IPV4:
         # Redis 8 sends a secret of 40 hexadecimal digits in this type.
         _add_address(packet, "ipv4", _word(data, b"0123456789."))

@@ -19,6 +19,8 @@ from sentrio.cluster.mode.held_messages import HeldMessages
 from sentrio.cluster.mode.migration.other_databases import OtherDatabases
 from sentrio.cluster.mode.migration.sent_keys import SentKeys
 from sentrio.cluster.mode.node_view import NodeView
+from sentrio.cluster.mode.sharing.routers import RouterRegistry
+from sentrio.cluster.mode.sharing.settings import SettingsCommand, SharedSettings
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.guards import STAGE_ROUTE
 
@@ -82,5 +84,8 @@ def install_mode(
         SlotMoveCommands(engine, cluster, migration),
         SlotImportCommands(engine, cluster, migration),
         CompletionCommands(engine, completions),
+        SharedSettings(server, cluster, node),
+        SettingsCommand(engine, cluster),
+        RouterRegistry(engine, cluster),
         *extra,
     ]

@@ -8,7 +8,7 @@ Redis 7.4.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -83,6 +83,8 @@ class Scripts(Component):
         self.texts: dict[bytes, bytes] = {}
         self._evaluated: dict[bytes, None] = {}  # scripts from EVAL, in LRU order
         self.evicted = 0  # how many of them have been removed
+        # Called when EVAL brings a script that is not cached, with its SHA1 and its text.
+        self.on_new_script: list[Callable[[Session, bytes, bytes], None]] = []
         self._suspended = trio.Event()
         self.engine.suspension.on_suspend.append(self._on_suspend)
         server.shutdown_checks.append(self._check_shutdown)
@@ -173,7 +175,7 @@ class Scripts(Component):
 
     # The scripts.
 
-    def find(self, text: bytes) -> Script:
+    def find(self, text: bytes, sender: Session | None = None) -> Script:
         """Return the script of EVAL, and compile it if it is new. Raises ReplyError."""
         digest = hashlib.sha1(text).hexdigest().encode()
         script = self.scripts.get(digest)
@@ -183,10 +185,27 @@ class Scripts(Component):
             if len(self._evaluated) > MAX_EVAL_SCRIPTS:
                 self._remove(next(iter(self._evaluated)))
                 self.evicted += 1
+            if sender is not None:
+                for notify in self.on_new_script:
+                    notify(sender, digest, text)
         elif digest in self._evaluated:
             del self._evaluated[digest]
             self._evaluated[digest] = None
         return script
+
+    def add(self, text: bytes, is_evictable: bool) -> Script:
+        """Cache a script as EVAL does, or until SCRIPT FLUSH. Raises ReplyError."""
+        script = self.find(text)
+        if not is_evictable:
+            self._evaluated.pop(script.name, None)
+        return script
+
+    def clear(self) -> None:
+        """Remove all scripts."""
+        self.interpreter = None
+        self.scripts = {}
+        self.texts = {}
+        self._evaluated = {}
 
     def _compile(self, text: bytes, digest: bytes) -> Script:
         flags, body = parse_script_shebang(text)
@@ -221,7 +240,7 @@ class Scripts(Component):
             if script is None:
                 raise ReplyError(NO_SCRIPT)
         else:
-            script = self.find(argv[1])
+            script = self.find(argv[1], ctx)
         return self.runner.start(
             ctx, argv, script, argv[3 : 3 + count], argv[3 + count :], read_only
         )
@@ -294,9 +313,7 @@ class Scripts(Component):
     )
     def load(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Compile a script, and return its SHA1 digest."""
-        script = self.find(argv[2])
-        self._evaluated.pop(script.name, None)
-        return script.name
+        return self.add(argv[2], is_evictable=False).name
 
     @GROUP.command(
         "script|exists",
@@ -330,10 +347,7 @@ class Scripts(Component):
         """Remove all scripts."""
         if len(argv) > 3 or (len(argv) == 3 and argv[2].lower() not in (b"sync", b"async")):
             raise ReplyError(b"ERR SCRIPT FLUSH only support SYNC|ASYNC option")
-        self.interpreter = None
-        self.scripts = {}
-        self.texts = {}
-        self._evaluated = {}
+        self.clear()
         return OK
 
     @GROUP.command(

@@ -233,7 +233,7 @@ class AccessControl(Component):
 
     # Changes.
 
-    def _put(self, users: Sequence[User]) -> None:
+    def put(self, users: Sequence[User]) -> None:
         """Add or change users. Disconnect clients with subscriptions that are now forbidden."""
         changed = [self.users.put(user) for user in users]
         self._connections.update_all_gates()
@@ -245,7 +245,7 @@ class AccessControl(Component):
             ):
                 self._disconnect(session)
 
-    def _remove(self, user: User) -> None:
+    def remove(self, user: User) -> None:
         """Delete a user and disconnect the clients that are authenticated as that user."""
         del self.users.named[user.name]
         for session in list(self.engine.sessions.values()):
@@ -271,11 +271,11 @@ class AccessControl(Component):
             raise OSError(f"Error loading ACLs, opening file '{path}': {reason}") from None
         found = self.users.read(content, path.encode(errors="surrogateescape"))
         self._apply_password(next(user for user in found if user.name == DEFAULT), False)
-        self._put(found)
+        self.put(found)
         names = {user.name for user in found}
         for user in self.users.sorted():
             if user.name not in names:
-                self._remove(user)
+                self.remove(user)
 
     # Commands.
 
@@ -323,7 +323,7 @@ class AccessControl(Component):
                 raise ReplyError(b"ERR The 'default' user cannot be removed")
             user = self.users.find(name)
             if user is not None:
-                self._remove(user)
+                self.remove(user)
                 count += 1
         return count
 
@@ -536,7 +536,7 @@ class AccessControl(Component):
             else:
                 text = b"ERR Error in ACL SETUSER modifier '%b': %b" % (rule, error.reason)
             raise ReplyError(text) from None
-        self._put([user])
+        self.put([user])
         return OK
 
     @GROUP.command(
