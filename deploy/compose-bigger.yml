@@ -51,6 +51,7 @@ x-environment: &environment
   OPTIONS: >-
     --protected-mode no
     --cluster-enabled yes
+    --cluster-databases 16
     --cluster-node-timeout ${NODE_TIMEOUT:-5000}
     --cluster-replica-no-failover yes
     --sync-replication ${SYNC_REPLICATION:-yes}

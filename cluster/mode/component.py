@@ -6,7 +6,7 @@ the bus, replication and the keys of a slot, and has its state saved (:mod:`.sav
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -40,6 +40,7 @@ from sentrio.cluster.mode.slot_keys import HiddenSlots, SlotIndex
 from sentrio.node.client.address import Address
 from sentrio.node.config import ConfigFileError
 from sentrio.node.engine.component import Component
+from sentrio.node.engine.information import Fields, Section
 from sentrio.node.keyspace.listing import index_keys
 from sentrio.node.protocol.client_addresses import ClientAddresses, parse_routes
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET, MAX_PORT
@@ -47,6 +48,7 @@ from sentrio.node.server.barriers import BARRIER_STATE_FILE
 from sentrio.node.server.server import ShutdownRefused, ShutdownRequest
 from sentrio.node.services.clients.pause import BY_FAILOVER, PAUSE_WRITE
 from sentrio.node.system.files import explain
+from sentrio.node.system.usage import identify_host
 
 if TYPE_CHECKING:
     from sentrio.node.composition import NodeComponents
@@ -147,6 +149,11 @@ class ClusterMode(Component, ClusterDriver):
     @property
     def state(self) -> State:
         return self.machine.state
+
+    def sections(self) -> Sequence[Section]:
+        # By this field, a router counts the memory of each host once.
+        fields: Fields = [("host_id", identify_host())]
+        return (Section("Memory", lambda: fields, watch=int),)
 
     def now(self) -> int:
         """Return the machine's time: Unix milliseconds, counted by the monotonic clock."""

@@ -6,7 +6,10 @@ that node. :mod:`.router` is the component that wires these together. The other 
 
 - :mod:`.splitting`: splits multi-slot requests.
 - :mod:`.broadcasting`: sends requests to all masters or all nodes.
-- :mod:`.merging` and :mod:`.info`: merge the replies of several nodes.
+- :mod:`.merging`, :mod:`.info` and :mod:`.reports`: merge the replies of several nodes.
+- :mod:`.keyless`: commands without keys that concern one slot.
+- :mod:`.clients` and :mod:`.monitoring`: CLIENT and MONITOR over all nodes and routers, which
+  :mod:`.peers` finds.
 - :mod:`.ordering`: preserves a client's per-key order across retries.
 - :mod:`.transactions`, :mod:`.blocking`, :mod:`.subscriptions`, :mod:`.caching`, :mod:`.scripting`
   and :mod:`.logins`: commands that depend on connection state.

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sentrio.cluster.router.guard import Client
+from sentrio.node.acl.user import User
 from sentrio.node.acl.users import DEFAULT
 
 if TYPE_CHECKING:
@@ -52,6 +53,10 @@ class AuthGate:
         is_default = config.raw_bytes("masteruser") in (b"", DEFAULT)
         return DEFAULT, (config.raw_bytes("masterauth") if is_default else b"") or password
 
-    def admit(self, session: Session) -> None:
+    def admit(self, session: Session, name: bytes) -> None:
         """Mark a client as authenticated after a node has accepted its credentials."""
-        self._connections.log_in(session, self._default)
+        user = self._default
+        if name not in (b"", DEFAULT):
+            user = User(name)  # for CLIENT LIST and KILL; the nodes check its rights
+            user.allow_everything()
+        self._connections.log_in(session, user)

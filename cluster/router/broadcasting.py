@@ -2,14 +2,19 @@
 
 Which requests are broadcast, and how replies are merged, follows from the command's tips, which
 COMMAND shows: ``request_policy`` and ``response_policy``.
+
+Our nodes pass changes of settings on to each other (`cluster/mode/sharing/`), so one that is down
+misses nothing. Those changes that must run only once go to just one of our nodes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
+from sentrio.cluster.mode.sharing.settings import CONFIRMED
+from sentrio.cluster.router import reports
 from sentrio.cluster.router.dispatcher import SKIPPED, UNCERTAIN
 from sentrio.cluster.router.guard import NO_SLOT, Client, RouterGuard
 from sentrio.cluster.router.info import merge_info
@@ -21,15 +26,20 @@ from sentrio.cluster.router.merging import (
     concatenate,
     find_merge,
     merge_counts,
+    merge_max,
+    merge_min,
     merge_sum,
     merge_union,
+    take_first,
 )
+from sentrio.cluster.router.peers import Peers
 from sentrio.cluster.router.upstream import (
     NOT_EXECUTED,
     Callback,
     Identity,
     UpstreamNode,
 )
+from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.command import READONLY, Command
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, Reply
@@ -40,15 +50,43 @@ ALL_SHARDS: Final = "request_policy:all_shards"
 URGENT: Final = frozenset((b"script|kill", b"function|kill", b"function|stats"))
 # Commands for all masters that are not about their data, so that failed ones can be left out.
 BEST_EFFORT: Final = frozenset((b"info", b"pubsub", b"script"))
-# Commands whose tips do not say how to merge their replies.
+# Settings of each node, although the tips do not say so.
+NODE_SETTINGS: Final = frozenset((b"acl|load", b"config|resetstat", b"config|rewrite"))
+# Reports about the clients' requests. Those of replicas would repeat their masters' writes.
+MASTER_REPORTS: Final = frozenset(
+    (
+        *(b"acl|log", b"commandlog|get", b"commandlog|len", b"slowlog|get", b"slowlog|len"),
+        *(b"latency|doctor", b"latency|graph", b"latency|histogram", b"latency|history"),
+        b"latency|latest",
+    )
+)
+TEXT_REPORTS: Final = frozenset(
+    (b"latency|doctor", b"latency|graph", b"memory|doctor", b"memory|malloc-stats")
+)
+# Commands whose tips do not say how to merge their replies, or not for one server.
 SPECIAL_MERGES: Final[dict[bytes, Merge]] = {
-    b"info": merge_info,
     b"randomkey": choose_any,
     b"pubsub|channels": merge_union,
     b"pubsub|shardchannels": merge_union,
     b"pubsub|numsub": merge_counts,
     b"pubsub|shardnumsub": merge_counts,
     b"pubsub|numpat": merge_sum,
+    b"acl|deluser": merge_max,
+    b"function|stats": reports.merge_function_stats,
+    b"latency|histogram": reports.merge_latency_histogram,
+    b"latency|history": reports.merge_latency_history,
+    b"latency|latest": reports.merge_latency_latest,
+    b"latency|reset": merge_max,
+    b"memory|stats": reports.merge_memory_stats,
+    b"lastsave": merge_min,
+    **dict.fromkeys((b"save", b"bgrewriteaof", *NODE_SETTINGS), take_first),
+}
+# The same, where the result depends on the request's arguments.
+ARGUMENT_MERGES: Final[dict[bytes, Callable[[list[bytes], list[bytes]], bytes]]] = {
+    b"acl|log": reports.merge_acl_log,
+    b"cluster|slot-stats": reports.merge_slot_stats,
+    b"commandlog|get": reports.merge_slow_log,
+    b"slowlog|get": reports.merge_slow_log,
 }
 
 
@@ -56,19 +94,28 @@ class Broadcasting:
     """Routes the requests that concern all masters or all nodes.
 
     ``reply_filters`` take a broadcast's arguments and merged reply, and return the client's reply.
+    ``observers`` get the client, too, once its reply is queued. ``start`` begins a task.
     """
 
-    def __init__(self, guard: RouterGuard) -> None:
+    def __init__(
+        self,
+        guard: RouterGuard,
+        peers: Peers,
+        start: Callable[[Callable[[], Awaitable[None]]], None],
+    ) -> None:
+        self.observers: dict[bytes, Callable[[Client, list[bytes], bytes], None]] = {}
+        self._peers = peers
+        self._start = start
         self.reply_filters: dict[bytes, Callable[[list[bytes], bytes], bytes]] = {}
         self._guard = guard
         self._dispatcher = guard.dispatcher
-        guard.handlers |= dict.fromkeys(SPECIAL_MERGES, self.broadcast)
+        guard.handlers |= dict.fromkeys([*SPECIAL_MERGES, *ARGUMENT_MERGES], self.broadcast)
 
     def is_broadcast(self, command: Command) -> bool:
         """Return whether a command needs all masters."""
         if command.name in self._guard.local:
             return False
-        if command.name in SPECIAL_MERGES:
+        if command.name in SPECIAL_MERGES or command.name in ARGUMENT_MERGES:
             return True
         return ALL_SHARDS in command.spec.tips or ALL_NODES in command.spec.tips
 
@@ -77,10 +124,30 @@ class Broadcasting:
         is_urgent = command.name in URGENT
         if not self._guard.fence(client, command, argv, not is_urgent):
             return NO_REPLY
+        if command.name in CONFIRMED:
+            wait = self._guard.block(client, command, argv)
+            self._start(partial(self._identify_and_send, client, wait))
+        else:
+            self._send(client, command, argv)
+        return NO_REPLY
+
+    async def _identify_and_send(self, client: Client, wait: Wait) -> None:
+        """Find out first which nodes are ours."""
+        await self._peers.identify(self._peers.list_nodes())
+        session = client.session
+        if session.blocked is wait:
+            session.engine.blocking.cancel(wait)
+            self._send(client, wait.command, wait.argv)
+            session.engine.reply(session, NO_REPLY)  # ends CLIENT REPLY SKIP
+            self._dispatcher.flush()
+            client.connection.wake()
+
+    def _send(self, client: Client, command: Command, argv: list[bytes]) -> None:
+        is_urgent = command.name in URGENT
         parts, merge = self.fan_out(command, argv)
         if not parts:
             self._guard.forward(client, command, argv, NO_SLOT)
-            return NO_REPLY
+            return
         dispatcher = self._dispatcher
         pool = client.pool
         if is_urgent:
@@ -95,11 +162,17 @@ class Broadcasting:
                 dispatcher.close_pool(pool)
             rewrite_reply = self.reply_filters.get(command.name)
             batch.fulfill(index, wire if rewrite_reply is None else rewrite_reply(argv, wire))
+            if command.name in self.observers:
+                self.observers[command.name](client, argv, wire)
 
         tips = command.spec.tips
-        slotless_nodes = dispatcher.slotless_nodes if ALL_NODES in tips else []
+        slotless_nodes = dispatcher.slotless_nodes if _concerns_all_nodes(command, argv) else []
+        if command.name in CONFIRMED and any(self._is_ours(slot) for slot, _ in parts):
+            slotless_nodes = [node for node in slotless_nodes if not node.is_sentrio]
         collector = ReplyCollector(client, len(parts) + len(slotless_nodes), merge, end)
-        collector.one_success_suffices = "response_policy:one_succeeded" in tips
+        collector.one_success_suffices = (
+            "response_policy:one_succeeded" in tips or command.name == b"latency|graph"
+        )
         for number, (slot, _) in enumerate(parts):
             request = dispatcher.make(argv, slot, bool(command.flags & READONLY), client)
             request.is_optional = _is_best_effort(command)
@@ -115,7 +188,10 @@ class Broadcasting:
                 request.answer(SKIPPED)
             else:
                 pool.open(target).post(request)
-        return NO_REPLY
+
+    def _is_ours(self, slot: int) -> bool:
+        owner = self._dispatcher.owners[slot]
+        return owner is not None and owner.is_sentrio
 
     def _note_skipped(
         self, command: Command, slot: int, take: Callable[[bytes], None], wire: bytes
@@ -143,7 +219,8 @@ class Broadcasting:
 
     def _warn(self, command: Command, target: UpstreamNode) -> None:
         """Log that a node has missed a change of settings."""
-        if _changes_settings(command):
+        is_shared = target.is_sentrio and command.name in (b"config|set", *CONFIRMED)
+        if _changes_settings(command) and not is_shared:
             self._dispatcher.engine.log.warning(
                 f"'{command.name.decode()}' has not reached {target}, which is down. Repeat it "
                 "when the node is back."
@@ -162,20 +239,45 @@ class Broadcasting:
                 if target.is_failed:
                     self._warn(command, target)
             masters = alive
+        if command.name in CONFIRMED:
+            ours = [slot for slot, target in masters if target.is_sentrio]
+            ours.sort(key=lambda slot: self._dispatcher.find_live_slot(slot) != slot)
+            masters = [(slot, target) for slot, target in masters if slot not in ours[1:]]
         return [(slot, argv) for slot, _ in masters], self.find_merge(command, argv)
 
     def find_merge(self, command: Command, argv: list[bytes]) -> Merge:
         """Return the function that merges the masters' replies to a broadcast."""
+        masters = [target for _, target in self._dispatcher.masters() if not target.is_failed]
+        if command.name == b"info":
+            hosts = [target.host for target in masters]
+            return partial(merge_info, self._dispatcher.engine, argv, hosts)
+        if command.name in TEXT_REPORTS:
+            return partial(reports.merge_texts, list(map(str, masters)))
+        if command.name in ARGUMENT_MERGES:
+            return partial(ARGUMENT_MERGES[command.name], argv)
+        if command.name == b"debug" and argv[1].lower() == b"digest":
+            return reports.merge_digests
         return SPECIAL_MERGES.get(command.name) or find_merge(command, concatenate)
+
+
+def _concerns_all_nodes(command: Command, argv: list[bytes]) -> bool:
+    """Return whether a broadcast also goes to replicas, and to masters without slots."""
+    if command.name in MASTER_REPORTS:
+        return command.name == b"acl|log" and argv[-1].lower() == b"reset"
+    return ALL_NODES in command.spec.tips or command.name in NODE_SETTINGS
 
 
 def _is_best_effort(command: Command) -> bool:
     """Return whether a request for all masters can do without those that have failed."""
+    if command.name in NODE_SETTINGS or command.name in MASTER_REPORTS:
+        return True
     return (command.container or command).name in BEST_EFFORT or ALL_NODES in command.spec.tips
 
 
 def _changes_settings(command: Command) -> bool:
     """Return whether a broadcast changes node settings. Clients reload missing scripts."""
+    if command.name in NODE_SETTINGS:
+        return True
     tips = command.spec.tips
     is_report = "nondeterministic_output" in tips
     return ALL_NODES in tips and not is_report and not command.name.startswith(b"script|")

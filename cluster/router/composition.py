@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from sentrio.cluster.router.clients import RouterClients
 from sentrio.cluster.router.directives import refuse_ignored
 from sentrio.cluster.router.router import Router
 from sentrio.node.client.address import parse_address
 from sentrio.node.composition import DATA_TYPES, list_data_groups
 from sentrio.node.config import ConfigFileError
 from sentrio.node.engine.component import Component
-from sentrio.node.engine.guards import STAGE_ROUTE
+from sentrio.node.engine.guards import STAGE_ROUTE, STAGE_ROUTER_PAUSE
 from sentrio.node.migration import migration
 from sentrio.node.persistence import aof, snapshots
 from sentrio.node.replication import acknowledgements, failover, master_side, replication
@@ -22,13 +23,11 @@ from sentrio.node.services.access import commands as acl
 from sentrio.node.services.admin import configuration, modules
 from sentrio.node.services.admin.introspection import Introspection
 from sentrio.node.services.admin.server_commands import ServerCommands
-from sentrio.node.services.clients.commands import Clients
 from sentrio.node.services.clients.connection import Connections
 from sentrio.node.services.clients.limits import ClientLimits
 from sentrio.node.services.clients.pause import Pause
-from sentrio.node.services.diagnostics import debugging, hotkeys, latency, slowlog
+from sentrio.node.services.diagnostics import debugging, hotkeys, latency, monitor, slowlog
 from sentrio.node.services.diagnostics.info import Information
-from sentrio.node.services.diagnostics.monitor import Monitor
 from sentrio.node.services.memory import commands as memory
 from sentrio.node.services.tracking.commands import Tracking
 from sentrio.node.services.transactions import Transactions
@@ -52,6 +51,7 @@ REMOTE: Final[Sequence[Group]] = (
     latency.GROUP,
     memory.GROUP,
     modules.GROUP,
+    monitor.GROUP,
     pubsub.GROUP,
     slowlog.GROUP,
     scripts.GROUP,
@@ -82,12 +82,11 @@ def compose(
         components = [
             Information(server, "standalone"),
             connections,
-            Clients(server),
+            RouterClients(server),
             Tracking(server),
             ClientLimits(server),
             Transactions(server),
-            Monitor(server),
-            Pause(server),
+            Pause(server, STAGE_ROUTER_PAUSE),
             Introspection(server),
             ServerCommands(server),
             Telemetry(server),

@@ -30,10 +30,28 @@ def write_text(text: bytes, model: bytes) -> bytes:
     return b"$%d\r\n%b\r\n" % (len(text), text)
 
 
-def write_items(items: list[bytes]) -> bytes:
-    """Encode an array of encoded elements."""
+def write_items(items: list[bytes], model: bytes = b"*") -> bytes:
+    """Encode an array of encoded elements, or a map of them if the reply ``model`` is a map."""
+    if model.startswith(b"%"):
+        return b"%%%d\r\n%b" % (len(items) // 2, b"".join(items))
     return b"*%d\r\n%b" % (len(items), b"".join(items))
 
 
 def read_number(wire: bytes) -> int:
     return int(read_text(wire))
+
+
+def write_number(number: int) -> bytes:
+    return b":%d\r\n" % number
+
+
+def read_pairs(wire: bytes) -> dict[bytes, bytes]:
+    """Return the encoded values of a map, or of its flat array in RESP2, by their names."""
+    items = read_items(wire)
+    return dict(zip(map(read_text, items[::2]), items[1::2], strict=True))
+
+
+def write_pairs(pairs: dict[bytes, bytes], model: bytes) -> bytes:
+    """Encode the result of :func:`read_pairs` in the protocol of the map ``model``."""
+    items = [item for name, value in pairs.items() for item in (write_text(name, b"$"), value)]
+    return write_items(items, model)

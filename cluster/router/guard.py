@@ -27,7 +27,7 @@ from sentrio.cluster.router.upstream import (
 from sentrio.node.engine.admission import NEVER_QUEUED, SUBSCRIBED_ALLOWED
 from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.command import BLOCKING, READONLY, Command
-from sentrio.node.engine.session import GATE_MULTI, GATE_SUBSCRIBED, Session
+from sentrio.node.engine.session import GATE_MULTI, GATE_NO_TOUCH, GATE_SUBSCRIBED, Session
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
 from sentrio.node.protocol.slots import SLOTS
 from sentrio.node.server.connection import Connection
@@ -54,12 +54,18 @@ MULTI_SLOT: Final = -2
 # Commands that concern a single node, or would change the state of a shared connection.
 UNSHAREABLE: Final = frozenset(
     (
-        *(b"asking", b"client|pause", b"client|unpause", b"cluster|syncslots", b"hotkeys|get"),
-        *(b"hotkeys|reset", b"hotkeys|start", b"hotkeys|stop", b"monitor", b"psync", b"readonly"),
-        *(b"readwrite", b"replconf", b"script|debug", b"shutdown", b"sync"),
-        b"cluster|completions",
+        *(b"asking", b"failover", b"hotkeys|get", b"hotkeys|reset", b"hotkeys|start"),
+        *(b"hotkeys|stop", b"psync", b"readonly", b"readwrite", b"replconf", b"replicaof"),
+        *(b"script|debug", b"shutdown", b"slaveof", b"sync", b"trimslots"),
+        *(b"cluster|addslots", b"cluster|addslotsrange", b"cluster|bumpepoch", b"cluster|delslots"),
+        *(b"cluster|delslotsrange", b"cluster|failover", b"cluster|flushslots", b"cluster|forget"),
+        *(b"cluster|migrateslots", b"cluster|cancelslotmigrations", b"cluster|migration"),
+        *(b"cluster|replicate", b"cluster|reset", b"cluster|saveconfig", b"cluster|setslot"),
+        *(b"cluster|set-config-epoch", b"cluster|syncslots", b"cluster|completions"),
     )
 )
+
+NO_TOUCH: Final = [b"CLIENT", b"NO-TOUCH", b"ON"]
 
 # Routes a request in its own way, and returns what :meth:`RouterGuard.admit` returns.
 Handler = Callable[["Client", Command, list[bytes]], Reply]
@@ -277,7 +283,7 @@ class RouterGuard:
                 return refusal
             if client.caching_request:
                 client.note_request(command, argv)
-            use_own = client.dedicated or client.watched
+            use_own = client.dedicated or client.watched or gate & GATE_NO_TOUCH
             pool = (
                 self.get_own_pool(client) if use_own else self.dispatcher.find_pool(client.identity)
             )
@@ -398,6 +404,8 @@ class RouterGuard:
             own_pool = self.dispatcher.open_pool(
                 identity, on_loss=client.note_loss, on_move=client.note_move
             )
+        if client.session.gate & GATE_NO_TOUCH:
+            own_pool.setup_requests.append(NO_TOUCH)
         client.own_pool = own_pool
         if old is not None:
             self.dispatcher.close_pool(old)

@@ -1,68 +1,215 @@
-"""Merges the masters' replies to INFO."""
+"""INFO through a router: the masters' replies and the router's own figures, as one server's.
+
+Numbers are sums over the masters, unless a table below has another rule. Texts are those of the
+first master. Percentages, ratios and sizes for humans are computed again from the merged numbers.
+"""
 
 from __future__ import annotations
 
-from typing import Final
+import re
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.router.encoded import (
-    read_text,
-    write_text,
-)
+from sentrio.cluster.router.encoded import read_text, write_text
+from sentrio.node.engine.component import find_component
+from sentrio.node.protocol.numerals import human_size
+from sentrio.node.services.diagnostics.info import Information
+
+if TYPE_CHECKING:
+    from sentrio.node.engine.engine import Engine
+
+# By the name of a section, and then of a field: its value at each server that has it.
+Sections = dict[str, dict[str, list[str]]]
 
 ROUTER_SECTION: Final = "Router"
-# Fields that are sums over all masters. Others are those of the first.
-SUMMED_FIELDS: Final = frozenset(
+ROUTER_REQUESTS: Final = frozenset((b"router", b"default", b"all", b"everything"))
+NUMBER: Final = re.compile(r"-?\d+(\.\d+)?")
+
+# These describe the process that the client is connected to. The fields of SOFTWARE are excepted.
+OWN_SECTIONS: Final = ("Server", "Clients")
+SOFTWARE: Final = re.compile(r"(redis|valkey|sentrio)_(?!mode).*|server_name|total_blocking_.*")
+OWN_FIELDS: Final = frozenset(
     (
-        *(b"used_memory", b"used_memory_rss", b"used_memory_peak", b"used_memory_dataset"),
-        *(b"total_system_memory", b"maxmemory", b"total_commands_processed"),
-        *(b"instantaneous_ops_per_sec", b"total_net_input_bytes", b"total_net_output_bytes"),
-        *(b"total_connections_received", b"connected_clients", b"blocked_clients"),
-        *(b"expired_keys", b"evicted_keys", b"keyspace_hits", b"keyspace_misses"),
-        *(b"rdb_changes_since_last_save", b"pubsub_channels", b"pubsub_patterns"),
-        *(b"used_cpu_sys", b"used_cpu_user", b"connected_slaves"),
+        *("total_connections_received", "rejected_connections", "evicted_clients"),
+        *("total_net_input_bytes", "total_net_output_bytes"),
+        *("instantaneous_input_kbps", "instantaneous_output_kbps"),
+        *("total_reads_processed", "total_writes_processed"),
+        *("client_query_buffer_limit_disconnections", "client_output_buffer_limit_disconnections"),
     )
 )
-# What tells a client that the server belongs to a cluster.
-OVERRIDDEN_FIELDS: Final = {
-    b"redis_mode": b"standalone",
-    b"cluster_enabled": b"0",
-    b"role": b"master",
+# A router of its own executes commands such as PING, and has errors, which count like a master's.
+COUNTED_SECTIONS: Final = ("Commandstats", "Errorstats", "Latencystats")
+COUNTED_FIELDS: Final = ("total_commands_processed", "total_error_replies")
+# These are about one process or its place in the cluster. The section Router is added afterwards.
+DROPPED_SECTIONS: Final = ("Threads", "TLS", "Cluster Info", "Scripting Engines", ROUTER_SECTION)
+# Flags that hold if they do for any master, durations, and what every master has a copy of.
+MAXIMUM: Final = re.compile(
+    r"loading|async_loading|.*_in_progress|.*_scheduled|aof_pending_rewrite|active_defrag_running"
+    r"|.*_time_sec|.*_consecutive_failures|current_cow_size_age|loading_eta_seconds|.*stale_perc"
+    r"|latest_fork_usec|current_.*_time|instantaneous_eventloop_duration_usec|.*_max"
+    r"|used_memory_peak_time|number_of_.*|tracking_total_prefixes|hotkeys-.*"
+)
+MINIMUM: Final = frozenset(("rdb_last_save_time", "aof_enabled", "loading_start_time"))
+# By field: the dividend, the divisor, a factor and a suffix.
+QUOTIENTS: Final = {
+    "used_memory_peak_perc": ("used_memory", "used_memory_peak", 100, "%"),
+    "used_memory_dataset_perc": ("used_memory_dataset", "used_memory", 100, "%"),
+    "allocator_frag_ratio": ("allocator_active", "allocator_allocated", 1, ""),
+    "allocator_rss_ratio": ("allocator_resident", "allocator_active", 1, ""),
+    "rss_overhead_ratio": ("used_memory_rss", "allocator_resident", 1, ""),
+    "mem_fragmentation_ratio": ("used_memory_rss", "used_memory", 1, ""),
+    "current_fork_perc": ("current_save_keys_processed", "current_save_keys_total", 100, ""),
+    "loading_loaded_perc": ("loading_loaded_bytes", "loading_total_bytes", 100, ""),
+    "avg_pipeline_length": ("avg_pipeline_length_sum", "avg_pipeline_length_cnt", 1, ""),
 }
 
 
-def merge_info(parts: list[bytes]) -> bytes:
-    """Merge the texts of INFO. A section has all fields that any master's section has."""
-    sections: dict[bytes, dict[bytes, list[bytes]]] = {}
-    for part in parts:
-        fields: dict[bytes, list[bytes]] = {}
-        for line in read_text(part).split(b"\r\n"):
-            if line.startswith(b"#"):
-                fields = sections.setdefault(line, {})
+def merge_info(
+    engine: Engine, argv: list[bytes], hosts: Sequence[str], parts: list[bytes]
+) -> bytes:
+    """Return the reply to ``argv``. ``engine`` is the router's, and ``hosts`` the masters'."""
+    sections = _parse([read_text(part) for part in parts])
+    for name in DROPPED_SECTIONS:
+        sections.pop(name, None)
+    wanted = [name.lower() for name in (*OWN_SECTIONS, "Stats", *COUNTED_SECTIONS)]
+    information = find_component(engine.components, Information)
+    own = _parse([information.print([*wanted, ROUTER_SECTION.lower()])])
+    if engine.cluster is None:
+        _count_own(sections, own)
+    if "Memory" in sections:
+        _count_hosts_once(sections["Memory"], hosts)
+    merged = {
+        title: _merge_section(title, fields, own) if fields else {}
+        for title, fields in sections.items()
+    }
+    if len(argv) == 1 or any(word.lower() in ROUTER_REQUESTS for word in argv[1:]):
+        merged[ROUTER_SECTION] = {name: values[0] for name, values in own[ROUTER_SECTION].items()}
+    texts = [
+        f"# {title}\r\n" + "".join(f"{name}:{value}\r\n" for name, value in fields.items())
+        for title, fields in merged.items()
+    ]
+    return write_text("\r\n".join(texts).encode("latin-1"), parts[0])
+
+
+def _parse(texts: list[bytes]) -> Sections:
+    sections: Sections = {}
+    for text in texts:
+        fields: dict[str, list[str]] = {}
+        for line in text.decode("latin-1").split("\r\n"):
+            if line.startswith("#"):
+                fields = sections.setdefault(line[2:], {})
             elif line:
-                name, _, value = line.partition(b":")
+                name, _, value = line.partition(":")
                 fields.setdefault(name, []).append(value)
-    sections.pop(b"# " + ROUTER_SECTION.encode(), None)  # of masters that are routers, too
-    lines: list[bytes] = []
-    for title, fields in sections.items():
-        lines += [b"", title] if lines else [title]
-        lines += [b"%b:%b" % (name, _merge_field(name, values)) for name, values in fields.items()]
-    return write_text(b"\r\n".join([*lines, b""]), parts[0])
+    return sections
 
 
-def _merge_field(name: bytes, values: list[bytes]) -> bytes:
-    if name in OVERRIDDEN_FIELDS:
-        return OVERRIDDEN_FIELDS[name]
-    if name in SUMMED_FIELDS:
-        if any(b"." in value for value in values):
-            return b"%.6f" % sum(map(float, values))
-        return b"%d" % sum(map(int, values))
-    if name.startswith(b"db") and b"keys=" in values[0]:
-        counts: dict[bytes, int] = {}
-        for value in values:
-            for field in value.split(b","):
-                word, _, number = field.partition(b"=")
-                counts[word] = counts.get(word, 0) + int(number)
-        if b"avg_ttl" in counts:
-            counts[b"avg_ttl"] //= len(values)
-        return b",".join([b"%b=%d" % entry for entry in counts.items()])
-    return values[0]
+def _count_own(sections: Sections, own: Sections) -> None:
+    for title in COUNTED_SECTIONS:
+        for name, values in own[title].items() if title in sections else ():
+            sections[title].setdefault(name, []).extend(values)
+    for name in COUNTED_FIELDS if "Stats" in sections else ():
+        sections["Stats"].setdefault(name, []).extend(own["Stats"][name])
+
+
+def _count_hosts_once(memory: dict[str, list[str]], hosts: Sequence[str]) -> None:
+    """Leave one `total_system_memory` for each host. Containers on it differ in their addresses."""
+    sizes = memory.get("total_system_memory", [])
+    known = (memory.pop("host_id", []), hosts, sizes)
+    names = next(each for each in known if len(each) == len(sizes))
+    sizes[:] = dict(zip(names, sizes, strict=True)).values()
+
+
+def _merge_section(title: str, fields: dict[str, list[str]], own: Sections) -> dict[str, str]:
+    if title == "Replication":  # as in ROLE: the masters' histories have no sum
+        return {
+            "role": "master",
+            "connected_slaves": "0",
+            "master_failover_state": "no-failover",
+            "master_replid": own["Server"]["run_id"][0],
+            "master_repl_offset": "0",
+            "repl_backlog_active": "0",
+        }
+    if title == "Cluster":
+        return {"cluster_enabled": "0"}
+    if title == "Modules":  # its lines all have one name
+        return {name: f"\r\n{name}:".join(dict.fromkeys(values)) for name, values in fields.items()}
+    if title in OWN_SECTIONS:
+        return _describe_router(fields, own[title])
+    merged = {name: _merge_field(name, values) for name, values in fields.items()}
+    if title == "Stats":
+        merged |= {name: own[title][name][0] for name in OWN_FIELDS if name in merged}
+    elif title == "Keyspace":
+        merged = dict(sorted(merged.items(), key=lambda field: (len(field[0]), field[0])))
+    _derive(merged)
+    return merged
+
+
+def _describe_router(fields: dict[str, list[str]], own: dict[str, list[str]]) -> dict[str, str]:
+    merged = {}
+    for name, values in fields.items():
+        if name in ("redis_mode", "server_mode"):
+            merged[name] = "standalone"
+        elif name.startswith("total_blocking_"):
+            merged[name] = _add(values)
+        elif SOFTWARE.fullmatch(name):  # clients may use only what the oldest master can do
+            merged[name] = min(values, key=_parse_version) if "version" in name else values[0]
+        elif name in own:
+            merged[name] = own[name][0]
+    return merged
+
+
+def _parse_version(text: str) -> list[int]:
+    return [int(number) for number in re.findall(r"\d+", text)]
+
+
+def _merge_field(name: str, values: list[str]) -> str:
+    if "=" in values[0]:
+        return _merge_records(name, values)
+    if not all(map(NUMBER.fullmatch, values)):
+        return "err" if "err" in values else values[0]
+    if MAXIMUM.fullmatch(name):
+        return _find_maximum(values)
+    if name in MINIMUM or (name == "maxmemory" and "0" in values):  # 0 is no limit
+        return min(values, key=float)
+    return _add(values)
+
+
+def _merge_records(name: str, values: list[str]) -> str:
+    """Merge values such as `keys=1,expires=0`."""
+    records = [dict(pair.partition("=")[::2] for pair in value.split(",")) for value in values]
+    # No percentile of all calls exceeds the greatest among the masters.
+    combine: Callable[[list[str]], str] = _find_maximum if name.startswith("latency_") else _add
+    merged = {}
+    for key in dict.fromkeys(key for record in records for key in record):
+        found = [record[key] for record in records if key in record]
+        if not all(map(NUMBER.fullmatch, found)):
+            merged[key] = found[0]
+        else:
+            merged[key] = _find_maximum(found) if key.endswith("_max") else combine(found)
+    if "usec_per_call" in merged:
+        merged["usec_per_call"] = f"{int(merged['usec']) / max(1, int(merged['calls'])):.2f}"
+    if "avg_ttl" in merged:
+        total = sum(int(record["avg_ttl"]) * int(record["expires"]) for record in records)
+        merged["avg_ttl"] = str(total // max(1, int(merged["expires"])))
+    return ",".join(f"{key}={value}" for key, value in merged.items())
+
+
+def _derive(fields: dict[str, str]) -> None:
+    for name in fields:
+        source = name.removesuffix("_human")
+        if source != name and source in fields:
+            fields[name] = human_size(int(fields[source]))
+        elif name in QUOTIENTS:
+            dividend, divisor, factor, suffix = QUOTIENTS[name]
+            quotient = float(fields.get(dividend, 0)) / max(1, float(fields.get(divisor, 0)))
+            fields[name] = f"{factor * quotient:.2f}{suffix}"
+
+
+def _add(values: list[str]) -> str:
+    decimals = max(len(value.partition(".")[2]) for value in values)
+    return f"{sum(map(float, values)):.{decimals}f}" if decimals else str(sum(map(int, values)))
+
+
+def _find_maximum(values: list[str]) -> str:
+    return max(values, key=float)

@@ -10,7 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.router.broadcasting import URGENT
-from sentrio.cluster.router.guard import NO_SLOT, Client, RouterGuard
+from sentrio.cluster.router.guard import NO_SLOT, NO_TOUCH, Client, RouterGuard
 from sentrio.cluster.router.upstream import Callback, Identity, Pool, RequestGroup
 from sentrio.node.acl.users import DEFAULT
 from sentrio.node.engine.command import ADMIN, NO_AUTH, Command
@@ -32,6 +32,9 @@ UNAVAILABLE: Final = (b"BUSY ", b"LOADING ", b"CLUSTERDOWN ", b"MASTERDOWN ", b"
 # Authentication and ACL errors, which a retry cannot fix.
 AUTH_ERRORS: Final = (DENIED, b"-NOAUTH", b"-WRONGPASS")
 NO_LOGIN: Final = b"-NOAUTH Authentication required.\r\n"
+ONE_DATABASE: Final = (
+    b". The nodes have one database: start them with cluster-databases 16, which Redis lacks.\r\n"
+)
 CERTIFICATE_USER: Final = (
     b"NOAUTH This client is the user '%b' by its certificate, which a router cannot show to other "
     b"nodes. Send AUTH with the user's name and password, or use the nodes' own ports."
@@ -66,6 +69,7 @@ class Logins:
             b"select": self.select,
             b"reset": self.reset,
             b"role": self.role,
+            b"client|no-touch": self.no_touch,
         }
 
     def authenticate(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
@@ -159,13 +163,15 @@ class Logins:
                 b"ERR DB index is out of range: the router has %d databases. Start it with as many "
                 b"as the nodes have (--databases)." % count
             )
+        elif wire.startswith(b"-ERR SELECT is not allowed"):
+            wire = wire[:-2] + ONE_DATABASE
         if wire[0] != ERROR:
             pool.permissions.add(b"ping")
             client.user = pool.identity.user
             client.password = pool.identity.password
             client.is_admitted = True
             if self._auth_gate is not None and (client.user or client.password):
-                self._auth_gate.admit(session)
+                self._auth_gate.admit(session, client.user)
             session.db = session.engine.keyspace.databases[pool.identity.db]
             client.pool_is_current = False
         if session.blocked is not wait:
@@ -204,6 +210,22 @@ class Logins:
         identity = Identity(client.user, client.password, session.protocol, index)
         self._try_identity(client, command, argv, identity, argv)
         return NO_REPLY
+
+    def no_touch(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
+        """Give the client connections of its own in this mode (CLIENT NO-TOUCH)."""
+        if client.count:
+            return self._guard.wait_for_replies(client, command, argv)
+        mode = argv[2].upper()
+        pool = client.own_pool
+        if pool is not None and mode in (b"ON", b"OFF"):
+            others = [request for request in pool.setup_requests if request is not NO_TOUCH]
+            pool.setup_requests = [*others, NO_TOUCH] if mode == b"ON" else others
+            for upstream in list(pool.upstreams.values()):
+                request = self._dispatcher.make(argv, 0, True)
+                request.pinned = True
+                upstream.post(request)
+        client.pool_is_current = False
+        return self.check_permission(client, command, argv)
 
     def reset(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Forget who the client is. The engine does the rest."""

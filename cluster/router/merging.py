@@ -100,7 +100,8 @@ def merge_counts(parts: list[bytes]) -> bytes:
     """Add the numbers that follow the names, which are the same in all parts."""
     columns = list(zip(*map(read_items, parts), strict=True))
     return write_items(
-        [merge_sum(list(column)) if at % 2 else column[0] for at, column in enumerate(columns)]
+        [merge_sum(list(column)) if at % 2 else column[0] for at, column in enumerate(columns)],
+        parts[0],
     )
 
 

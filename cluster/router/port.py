@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from sentrio.cluster.router.peers import WILDCARD_ADDRESSES
 from sentrio.cluster.router.router import Router
 from sentrio.node.client.address import LOOPBACK, Address
 from sentrio.node.engine.guards import STAGE_ROUTE, Guard
@@ -39,7 +40,3 @@ def install_router(server: Server, route: Guard) -> Router:
     server.hub.on_accept.append(accept)
     server.engine.guards.add(STAGE_ROUTE, router.guard.admit)
     return router
-
-
-# Values of `bind` that stand for all addresses.
-WILDCARD_ADDRESSES = frozenset(("*", "::*", "0.0.0.0", "::"))

@@ -15,6 +15,7 @@ from sentrio.node.client.errors import ErrorReply, Unreachable, WrongPassword
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.login import Credentials
 from sentrio.node.client.topology import NotClusterNodes, View, parse_view
+from sentrio.node.engine.proxies import ROUTER_NAME
 
 if TYPE_CHECKING:
     from sentrio.node.system.clock import Clock
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 
 # How long a node may take to answer before it counts as silent.
 REPLY_TIMEOUT_SECONDS: Final = 1.0
+GREETING: Final = ("HELLO", "2", "SETNAME", ROUTER_NAME.decode())
 
 
 class LoginDenied(Unreachable):
@@ -82,6 +84,11 @@ class UpstreamProbe:
             self._raise_if_error(slots)
             return view, slots, parse_info(about).get("cluster_state") == "ok"
 
+    async def call(self, request: Sequence[str]) -> Reply:
+        """Return the reply to a request, which may be an ErrorReply. Raises Unreachable."""
+        async with self._lock:
+            return (await self._ask([request]))[0]
+
     async def requires_password(self) -> bool:
         """Return whether a new client of the node needs a password. Raises Unreachable."""
         connection = AsyncConnection(
@@ -126,6 +133,7 @@ class UpstreamProbe:
             self._process = ServerInstance(
                 fields.get("run_id", own_pool.id), "sentrio_version" in fields
             )
+            self.target.is_sentrio = self._process.is_sentrio
         return self._process
 
     async def _ask(self, requests: Sequence[Sequence[str]]) -> list[Reply]:
@@ -135,7 +143,8 @@ class UpstreamProbe:
             began_ns = self._clock.monotonic_ns()
             began = trio.current_time()
             try:
-                replies = await self._connection.pipeline(requests)
+                greeting = [] if was_open else [GREETING]
+                replies = await self._connection.pipeline([*greeting, *requests])
             except Unreachable as error:
                 self.close()
                 is_silent = trio.current_time() >= began + REPLY_TIMEOUT_SECONDS
@@ -149,7 +158,7 @@ class UpstreamProbe:
             else:
                 self._is_open = True
                 self.target.silent_since_ns = 0
-                return replies
+                return replies[len(greeting) :]
 
     def _raise_if_error(self, reply: Reply) -> None:
         if isinstance(reply, ErrorReply):

@@ -12,13 +12,16 @@ from sentrio.cluster.router.auth_gate import AuthGate
 from sentrio.cluster.router.blocking import BlockingRouter
 from sentrio.cluster.router.broadcasting import URGENT, Broadcasting
 from sentrio.cluster.router.caching import Caching
+from sentrio.cluster.router.clients import ClusterClients
 from sentrio.cluster.router.cursors import Cursors
 from sentrio.cluster.router.discovery import NO_ACCESS, Discovery
 from sentrio.cluster.router.dispatcher import RETRY_DELAY_NS, Dispatcher
-from sentrio.cluster.router.encoded import read_text, write_text
 from sentrio.cluster.router.guard import Client, RouterGuard
 from sentrio.cluster.router.info import ROUTER_SECTION
+from sentrio.cluster.router.keyless import add_keyless_handlers
 from sentrio.cluster.router.logins import Logins
+from sentrio.cluster.router.monitoring import Monitoring
+from sentrio.cluster.router.peers import Peers
 from sentrio.cluster.router.probe import LoginDenied
 from sentrio.cluster.router.recovery import Recoveries
 from sentrio.cluster.router.scripting import RemoteRunner
@@ -51,7 +54,6 @@ if TYPE_CHECKING:
 READ_BYTES: Final = 4096
 OPEN_STREAM: Final = [b"CLUSTER", b"COMPLETIONS", b"OPEN"]
 MIN_POOL_LIMIT: Final = 16  # shared pools allowed before unused ones are closed
-ROUTER_REQUESTS: Final = frozenset((b"router", b"default", b"all", b"everything"))  # of INFO
 # Commands that the router executes, including their subcommands.
 LOCAL: Final = frozenset(
     (b"client", b"command", b"echo", b"lolwut", b"multi", b"ping", b"quit", b"time")
@@ -94,17 +96,6 @@ class Router(Component):
         )
         self.recoveries = Recoveries(self.dispatcher, self._wake)
         auth_gate = None if connections is None else AuthGate(self.dispatcher, connections)
-        self.guard = RouterGuard(self.dispatcher, self, LOCAL, route)
-        self.splitting = Splitting(self.guard)
-        self.broadcasting = Broadcasting(self.guard)
-        self.broadcasting.reply_filters[b"info"] = self._add_section
-        self.logins = Logins(self.guard, auth_gate)
-        self.transactions = TransactionRouter(self.guard, self.splitting, self.broadcasting)
-        Caching(self.guard)
-        Cursors(self.guard)
-        self._subscriptions = Subscriptions(self.guard)
-        self.waiting = BlockingRouter(self.guard, self.splitting, self._start)
-        RemoteRunner(self.guard, self.splitting, self.broadcasting, self._start)
         self.discovery = Discovery(
             self.dispatcher,
             self._network,
@@ -112,6 +103,22 @@ class Router(Component):
             seeds,
             on_auth_check=None if auth_gate is None else auth_gate.set_password_required,
         )
+        self._peers = Peers(server, self.dispatcher, self.discovery)
+        self.guard = RouterGuard(self.dispatcher, self, LOCAL, route)
+        self.splitting = Splitting(self.guard)
+        self.broadcasting = Broadcasting(self.guard, self._peers, self._start)
+        self.broadcasting.reply_filters[b"config|resetstat"] = self._reset_statistics
+        add_keyless_handlers(self.guard, self.broadcasting)
+        self.logins = Logins(self.guard, auth_gate)
+        self.transactions = TransactionRouter(self.guard, self.splitting, self.broadcasting)
+        clients = ClusterClients(self.guard, self.logins, self._peers, self._start)
+        self.broadcasting.observers[b"acl|deluser"] = clients.disconnect_users
+        self._monitoring = Monitoring(self.guard, self._peers, self._start)
+        Caching(self.guard)
+        Cursors(self.guard)
+        self._subscriptions = Subscriptions(self.guard)
+        self.waiting = BlockingRouter(self.guard, self.splitting, self._start)
+        RemoteRunner(self.guard, self.splitting, self.broadcasting, self._start)
         self._watchdog = Watchdog(self.dispatcher, self.discovery, self._start)
         config.on_change(("router-split", "router-timeout"), self._configure)
         config.on_change(("masteruser", "masterauth", "requirepass"), self._log_in)
@@ -141,14 +148,11 @@ class Router(Component):
             ("router_recoveries", self.recoveries.count),
         ]
 
-    def _add_section(self, argv: list[bytes], wire: bytes) -> bytes:
-        """Add the router's own figures to the masters' merged reply to INFO."""
-        wanted = {word.lower() for word in argv[1:]}
-        if wire[0] == ERROR or (wanted and not wanted & ROUTER_REQUESTS):
-            return wire
-        lines = [f"# {ROUTER_SECTION}", *(f"{name}:{value}" for name, value in self._collect()), ""]
-        parts = (read_text(wire), "\r\n".join(lines).encode())
-        return write_text(b"\r\n".join(filter(None, parts)), wire)
+    def _reset_statistics(self, argv: list[bytes], wire: bytes) -> bytes:
+        """Reset the router's own counters when the nodes have reset theirs."""
+        if wire[0] != ERROR:
+            self.engine.reset_statistics()
+        return wire
 
     def receive(self, connection: Connection) -> None:
         """Route the requests of a client that has just connected."""
@@ -198,6 +202,7 @@ class Router(Component):
         client = session.promises
         if isinstance(client, Client):
             self._subscriptions.forget(client)
+            self._monitoring.forget(session)
             self.waiting.release_pool(client)
             self.guard.close_own_pool(client)
 
@@ -224,6 +229,7 @@ class Router(Component):
     async def run(self) -> None:
         async with trio.open_nursery() as self._nursery:
             self._nursery.start_soon(self.discovery.run)
+            self._start(self._peers.run)
             while True:
                 await self._delayed.wait()
                 self._delayed = trio.Event()

@@ -223,6 +223,8 @@ class Subscriptions:
             return [key_slot(name)]
         if name.startswith(EVENT_PATTERNS if word.startswith(b"p") else EVENT_CHANNELS):
             return [slot for slot, _ in self._dispatcher.masters()] or [NO_SLOT]
+        if word.startswith(b"p") and _matches_both(name):
+            return [NO_SLOT, *(slot for slot, _ in self._dispatcher.masters())]
         return [NO_SLOT]
 
     def forget(self, client: Client) -> None:
@@ -270,7 +272,7 @@ class Subscriptions:
         """Subscribe a client to the keyspace events of masters that are new."""
         session = client.session
         if any(
-            name.startswith(EVENT_PATTERNS)
+            name.startswith(EVENT_PATTERNS) or _matches_both(name)
             for name in [*session.subscriptions.channels, *session.subscriptions.patterns]
         ):
             self.resubscribe(client)
@@ -287,8 +289,25 @@ class Subscriptions:
                 )
         elif kind.endswith(b"message") and name in _list_names(session, kind):
             is_event = name.startswith(EVENT_PATTERNS)  # which only one node delivers
+            if kind == b"pmessage" and not is_event and _matches_both(name):
+                is_event = read_text(read_items(wire)[2]).startswith(EVENT_CHANNELS)
+                if not is_event and not self._is_from_pubsub_node(client):
+                    return  # every master has sent it
             if is_event or duplicates.admit(wire, self._dispatcher.engine.ended_ns):
                 session.send(wire if session.protocol == 3 else b"*" + wire[1:])
+
+    def _is_from_pubsub_node(self, client: Client) -> bool:
+        """Return whether the message that is being passed on is from the client's pub/sub node."""
+        if client.pubsub_pool is None or client.pubsub_node is None:
+            return False
+        upstream = client.pubsub_pool.upstreams.get(client.pubsub_node)
+        return upstream is not None and upstream.process.run_id == self._dispatcher.origin.run_id
+
+
+def _matches_both(pattern: bytes) -> bool:
+    """Return whether a pattern seems to be meant for keyspace events as well as other channels."""
+    words = (b"keyspace", b"keyevent", b"__")
+    return pattern == b"*" or (pattern.startswith(b"*") and any(w in pattern for w in words))
 
 
 def _list_names(session: Session, word: bytes) -> dict[bytes, None]:

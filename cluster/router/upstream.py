@@ -19,6 +19,7 @@ from mypy_extensions import i64, mypyc_attr
 
 from sentrio.node.engine.promises import SUPPRESSED, Promises
 from sentrio.node.engine.recording import STREAM_ENDED
+from sentrio.node.engine.proxies import ROUTER_NAME
 from sentrio.node.engine.session import LARGE_REPLY
 from sentrio.node.protocol.replies import ERROR, PUSH, MalformedReply, ReplySplitter
 from sentrio.node.protocol.resp import encode_error, encode_request
@@ -67,6 +68,7 @@ class UpstreamNode:
     - ``is_importing``: an ASK redirect named it, and it has not gained or lost a slot since.
     - ``silent_since_ns``: since when it has not answered probes; 0 while it answers.
     - ``broken_ns``: when a connection to it last broke, or it lost its last slot.
+    - ``is_sentrio``: it was one of our nodes when it was last identified.
     """
 
     __slots__ = (
@@ -77,6 +79,7 @@ class UpstreamNode:
         "is_importing",
         "silent_since_ns",
         "broken_ns",
+        "is_sentrio",
     )
 
     def __init__(self, host: str, port: int) -> None:
@@ -87,6 +90,7 @@ class UpstreamNode:
         self.is_importing = False
         self.silent_since_ns = 0
         self.broken_ns = 0
+        self.is_sentrio = False
 
     def __repr__(self) -> str:
         return f"{self.host}:{self.port}"
@@ -309,7 +313,7 @@ class Identity:
 
     def make_hello(self, process: ServerInstance) -> list[bytes]:
         """Return HELLO, which also lets a stopped connection to one of our nodes continue."""
-        hello = [b"HELLO", b"%d" % self.protocol]
+        hello = [b"HELLO", b"%d" % self.protocol, b"SETNAME", ROUTER_NAME]
         return [*hello, b"PROXY"] if process.is_sentrio else hello
 
     def handshake_requests(self, process: ServerInstance) -> list[list[bytes]]:

@@ -13,6 +13,7 @@ data:
   OPTIONS: >-
     --protected-mode no
     --cluster-enabled yes
+    --cluster-databases 16
     --cluster-node-timeout 5000
     --cluster-replica-no-failover yes
     --sync-replication yes

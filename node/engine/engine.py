@@ -198,6 +198,10 @@ class Engine:
         self.client_stats.add(session)
         return session
 
+    def number_sessions_from(self, first: int) -> None:
+        """Let the IDs of new clients begin at ``first``, which exceeds all IDs so far."""
+        self._next_session = first
+
     def close_session(self, session: Session) -> None:
         """Cancel a disconnected client's wait, notify all components, and unregister it."""
         if session.blocked is not None:

@@ -23,6 +23,8 @@ from sentrio.node.protocol.resp import (
 # The order in which guards are called. It is that of the checks in Redis's processCommand.
 STAGE_SHUTDOWN: Final = 0
 STAGE_ACL: Final = 10
+STAGE_ROUTER_PAUSE: Final = 16  # the requests that a router forwards reach no later stage
+STAGE_ROUTER_MONITOR: Final = 18
 STAGE_ROUTE: Final = 20
 STAGE_MEMORY: Final = 30
 STAGE_DISK: Final = 40

@@ -15,10 +15,12 @@ option of HELLO because every user may send that. Redis has no such option.
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.session import (
+    CLASS_REPLICA,
     GATE_NO_KEYSPACE,
     GATE_PUSHED,
     GATE_STOPPED,
@@ -30,6 +32,22 @@ from sentrio.node.protocol.resp import Error, Reply
 # ASK is not among them: the requests that follow for the same key get it, too.
 RETRYABLE_ERRORS: Final = (b"MOVED ", b"TRYAGAIN ", b"CLUSTERDOWN ", b"LOADING ", b"MASTERDOWN ")
 STOPPED: Final = Error(b"TRYAGAIN An earlier request on this connection was refused")
+
+ROUTER_NAME: Final = b"sentrio-router"  # of all connections that a router opens
+# The names that a sentinel gives to its two connections to a server (``setClientName`` in Redis's
+# sentinel.c).
+SENTINEL_NAME: Final = re.compile(rb"sentinel-[0-9a-f]{8}-(?:cmd|pubsub)")
+
+
+def is_internal_name(name: bytes) -> bool:
+    """Return whether a client's name is that of a router's or a sentinel's connection."""
+    return name == ROUTER_NAME or SENTINEL_NAME.fullmatch(name) is not None
+
+
+def is_internal(session: Session) -> bool:
+    """Return whether a connection is that of a router, a sentinel, a replica or a master."""
+    is_replica = session.client_class == CLASS_REPLICA and not session.monitor
+    return is_replica or session.is_replaying or is_internal_name(session.info.name)
 
 
 def is_shared(session: Session) -> bool:

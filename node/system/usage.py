@@ -9,6 +9,7 @@ import os
 import resource
 import sys
 import time
+import zlib
 from collections.abc import Callable, Iterator, Set
 from pathlib import Path
 from typing import Final
@@ -180,3 +181,12 @@ def thread_times() -> tuple[float, float]:
     else:
         used = resource.getrusage(resource.RUSAGE_SELF)
     return used.ru_stime, used.ru_utime
+
+
+def identify_host() -> str:
+    """Return a short text that is the same in all processes and containers of this machine."""
+    try:
+        name = Path("/proc/sys/kernel/random/boot_id").read_bytes()
+    except OSError:
+        name = os.fsencode(os.uname().nodename)
+    return f"{zlib.crc32(name):08x}"

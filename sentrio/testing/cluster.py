@@ -443,6 +443,10 @@ class Cluster(ServerGroup[ClusterNode]):
                 outage.repair()
             self._router.recover()
         super().empty()
+        if self.nodes[0].is_ours:  # or a node that restarts would get an earlier test's settings
+            self._ask(
+                self.nodes[:1], ("CLUSTER", "SETTINGS", "FORGET"), ("CLUSTER", "ROUTERS", "FORGET")
+            )
         if self._router is not None:
             self._router.call("SCRIPT", "FLUSH")
             self._router.mark_log()

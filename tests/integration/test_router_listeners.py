@@ -109,8 +109,8 @@ def test_a_watch_outlasts_the_connection_to_a_replica(cluster: Cluster) -> None:
         assert client("WATCH", "a") == OK
 
         def reaches_replica() -> bool:
-            client("SLOWLOG", "LEN")  # it goes to all nodes that the router knows
-            return "cmdstat_slowlog|len" in cluster[2].info("commandstats")
+            client("SLOWLOG", "RESET")  # it goes to all nodes that the router knows
+            return "cmdstat_slowlog|reset" in cluster[2].info("commandstats")
 
         cluster.wait_until(reaches_replica, "a connection to the replica")
         cluster.wait_until(

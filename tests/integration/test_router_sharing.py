@@ -107,13 +107,14 @@ def test_scripts_cannot_name_a_node(cluster: Cluster, word: str) -> None:
 @pytest.mark.parametrize(
     "words",
     [
-        "MONITOR",
+        "REPLICAOF NO ONE",
+        "CLUSTER RESET",
         "SYNC",
         "PSYNC ? -1",
         "REPLCONF ACK 1",
         "SCRIPT DEBUG NO",
         "SHUTDOWN",
-        "CLIENT UNPAUSE",
+        "HOTKEYS GET",
     ],
 )
 def test_commands_for_one_node_are_refused(client: Client, words: str) -> None:

@@ -50,7 +50,8 @@ GROUP: Final = Group("cluster")
 Recorder = Callable[[list[bytes], Reply], list[SharedEntry]]
 
 # How long a reply waits for nodes that are connected, but do not acknowledge.
-ACKNOWLEDGEMENT_TIMEOUT_MS: Final = 2000
+ACKNOWLEDGEMENT_TIMEOUT_MS: Final = 1000
+MAX_VERSIONS: Final = 50_000  # beyond this, those of deleted users are dropped
 # The beginnings of directives that name a node's own addresses, files or place.
 NODE_DIRECTIVES: Final = (
     *("availability-zone", "bind", "cluster-announce-", "dbfilename", "dir", "metrics-", "port"),
@@ -235,11 +236,14 @@ class SharedSettings(Component):
             self._baseline.add((entry.kind, entry.name))
 
     def _note_applied(self, entry: SharedEntry) -> None:
-        key = entry.kind, entry.name
-        if entry.kind == USER and self.engine.users.find(entry.name) is None:
-            self._versions.pop(key, None)  # or deleted users would pile up here
-        else:
-            self._versions[key] = entry.version
+        users = self.engine.users.named
+        if len(self._versions) > MAX_VERSIONS + len(users):
+            self._versions = {
+                (kind, name): version
+                for (kind, name), version in self._versions.items()
+                if kind != USER or name in users
+            }
+        self._versions[entry.kind, entry.name] = entry.version
 
     # Changes at other nodes.
 

@@ -82,6 +82,10 @@ class NodePool:
         """Return a connection that the caller has to close."""
         return AsyncConnection(self._network, address, self.credentials, timeout, database)
 
+    def open_anonymous(self, address: Address, timeout: float) -> AsyncConnection:
+        """Like :meth:`open`, for an address at which the password must not be shown."""
+        return AsyncConnection(self._network, address, Credentials(), timeout)
+
     def close(self) -> None:
         """Close all idle connections."""
         for idle in self._idle.values():

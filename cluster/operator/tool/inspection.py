@@ -18,6 +18,7 @@ from sentrio.cluster.operator.deployment.diagnosis import (
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.ranges import format_ranges
+from sentrio.cluster.operator.deployment.routers import diagnose_routers, fetch_routers
 from sentrio.cluster.operator.deployment.sentinels import (
     ReportedCluster,
     diagnose_sentinel,
@@ -51,6 +52,10 @@ async def check(
     display.table(["shard of", "guarantee"], [[m.address, m.sync.describe()] for m in masters])
     found = diagnose(topology, await pool.find_strays(topology) if strays else None)
     found += diagnose_replicas(topology) + diagnose_guarantees(topology)
+    routers = await fetch_routers(pool, [member.address for member in topology.in_order()]) or []
+    if routers:
+        display.table(["router", "state"], [list(each.as_json().values()) for each in routers])
+    found += diagnose_routers(routers)
     monitored = await show_monitored(pool, sentinel, topology, display)
     if monitored is not None:
         found += diagnose_sentinel(monitored, topology)
@@ -70,6 +75,7 @@ async def check(
             {"master": master.id, "address": str(master.address), **master.sync.as_json()}
             for master in masters
         ],
+        "routers": [router.as_json() for router in routers],
         "sentinel": monitored.as_json() if monitored is not None else None,
     }
     return document, ok

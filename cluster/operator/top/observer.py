@@ -14,13 +14,20 @@ import trio
 
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.deployment.routers import RouterReport, fetch_routers
 from sentrio.cluster.operator.top.changes import compare
 from sentrio.cluster.operator.top.failovers import DetectedFailover, FailoverDetector
 from sentrio.cluster.operator.top.monitoring import HELLO_CHANNEL, read_masters
 from sentrio.cluster.operator.top.nodes import PROBE_INTERVAL_SECONDS, NodeTracker
 from sentrio.cluster.operator.top.owner import ProcessOwner
 from sentrio.cluster.operator.top.probes import get_integer, read_master
-from sentrio.cluster.operator.top.reading import arrange, list_warnings, read_node, read_sentinel
+from sentrio.cluster.operator.top.reading import (
+    arrange,
+    list_warnings,
+    read_node,
+    read_router,
+    read_sentinel,
+)
 from sentrio.cluster.operator.top.sentinels import SentinelTracker
 from sentrio.cluster.operator.top.survey import (
     FailoverEvent,
@@ -73,6 +80,7 @@ class DeploymentObserver:
         kept = entries if owner is not None else ()
         self._nodes = NodeTracker(self._pool, kept, self._wake)
         self._sentinels = SentinelTracker(self._pool, self._anonymous_pool, self._wake, self._emit)
+        self._routers: list[RouterReport] | None = None  # None until the nodes were first asked
         self._detector = FailoverDetector()
         self._failovers: deque[FailoverEvent] = deque(maxlen=MAX_FAILOVERS)
         self._events: deque[LogEvent] = deque(maxlen=MAX_EVENTS)
@@ -145,6 +153,7 @@ class DeploymentObserver:
                 nursery.start_soon(self._sentinels.find, self._nodes.answering, nursery)
                 nursery.start_soon(self._sentinels.listen)
                 nursery.start_soon(self._load_history)
+                nursery.start_soon(self._poll_routers)
                 while True:
                     due = (
                         math.floor(trio.current_time() / PROBE_INTERVAL_SECONDS + 1)
@@ -170,6 +179,28 @@ class DeploymentObserver:
         self.has_loaded_history = True
         self._wake()
 
+    async def _poll_routers(self) -> None:
+        """Keep asking one of our nodes in cluster mode for the routers."""
+        while True:
+            now = trio.current_time()
+            probes = self._nodes.probes
+            nodes = [
+                address
+                for address, probe in probes.items()
+                if probe.is_cluster
+                and "sentrio_version" in probe.server
+                and probe.measure_silence(now) is None
+            ]
+            if not nodes and not all(probe.has_result(now) for probe in probes.values()):
+                await trio.sleep(DEBOUNCE_SECONDS)
+                continue
+            found = await fetch_routers(self._pool, nodes)
+            is_first = self._routers is None
+            self._routers = (self._routers or []) if found is None else found
+            if is_first:
+                self._wake()
+            await trio.sleep_until(now + PROBE_INTERVAL_SECONDS)
+
     def _wake(self) -> None:
         """Build a survey now, because something has changed."""
         self._changed.set()
@@ -188,6 +219,8 @@ class DeploymentObserver:
         for promotion in self._detector.observe(self._nodes.collect_observations(now), now):
             self._report(promotion)
         if not all(probe.has_result(now) for probe in self._nodes.probes.values()):
+            return
+        if self._routers is None:
             return
         before, after = self.survey, self._combine(now)
         if before.nodes:
@@ -217,7 +250,12 @@ class DeploymentObserver:
             read_sentinel(address, probe, masters, now, self._describe_end(address))
             for address, probe in self._sentinels.probes.items()
         ]
+        routers = self._routers or []
+        is_any_up = any(router.is_up for router in routers)
         return Survey(
+            routers=tuple(
+                read_router(each, is_any_up, self._describe_end(each.address)) for each in routers
+            ),
             nodes=tuple(arrange(nodes)),
             sentinels=tuple(sorted(sentinels, key=lambda node: node.address)),
             failovers=tuple(self._failovers),

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from sentrio.cluster.operator.deployment.guarantees import find_sync_problems, read_sync_report
+from sentrio.cluster.operator.deployment.routers import RouterReport
 from sentrio.cluster.operator.top.probes import NodeProbe, ServerProbe, get_integer
 from sentrio.cluster.operator.top.sentinels import SentinelProbe
 from sentrio.cluster.operator.top.survey import (
@@ -167,6 +168,21 @@ def read_sentinel(
         detail=detail,
         level=level,
         ended=silence is not None and bool(end),
+    )
+
+
+def read_router(report: RouterReport, is_any_up: bool, end: str) -> NodeStatus:
+    """Return a router's row. One that is down is less severe as long as another one is up."""
+    if report.is_up:
+        return NodeStatus(report.address, ServerRole.ROUTER)
+    return NodeStatus(
+        report.address,
+        ServerRole.ROUTER,
+        silent=report.silent,
+        state="down",
+        detail=f"{report.silent} s",
+        level=Severity.TRANSIENT if is_any_up else Severity.BAD,
+        ended=bool(end),
     )
 
 

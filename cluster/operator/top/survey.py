@@ -24,6 +24,7 @@ class ServerRole(Enum):
     MASTER = "master"
     REPLICA = "replica"
     SENTINEL = "sentinel"
+    ROUTER = "router"
     UNKNOWN = ""
 
 
@@ -38,7 +39,7 @@ class Severity(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class NodeStatus:
-    """The latest state and statistics of a node or a sentinel.
+    """The latest state and statistics of a node, a sentinel or a router.
 
     ``master`` is the address of a replica's master or, for a failed master that was replaced, of
     its successor. ``slots`` is a bitmap, as in `node/protocol/slots.py`. ``memory``,
@@ -75,6 +76,11 @@ class NodeStatus:
         """Whether the server answers, so that the statistics are current."""
         return self.silent is None
 
+    @property
+    def is_node(self) -> bool:
+        """Whether the server stores data, unlike a sentinel or a router."""
+        return self.role not in (ServerRole.SENTINEL, ServerRole.ROUTER)
+
 
 @dataclass(frozen=True, slots=True)
 class LogEvent:
@@ -102,7 +108,7 @@ class FailoverEvent:
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """All nodes and sentinels: each master is followed by its replicas.
+    """All nodes, sentinels and routers: each master is followed by its replicas.
 
     ``failovers`` and ``events`` have the latest first. ``warnings`` say what weakens or stops
     synchronous replication, each with its remedy.
@@ -114,6 +120,7 @@ class Survey:
     events: tuple[LogEvent, ...] = ()
     is_cluster: bool = False
     warnings: tuple[str, ...] = ()
+    routers: tuple[NodeStatus, ...] = ()
 
     @property
     def masters(self) -> list[NodeStatus]:
@@ -127,12 +134,13 @@ class Survey:
         return [n for n in self.nodes if n.role is ServerRole.REPLICA and n.master == address]
 
     def all(self) -> Iterator[NodeStatus]:
-        """Yield all nodes, then all sentinels."""
+        """Yield all nodes, then all sentinels, then all routers."""
         yield from self.nodes
         yield from self.sentinels
+        yield from self.routers
 
     def find(self, address: Address) -> NodeStatus | None:
-        """Return the node or sentinel at an address."""
+        """Return the server at an address."""
         return next((node for node in self.all() if node.address == address), None)
 
     @property

@@ -99,7 +99,7 @@ def _draw_role(node: NodeStatus, _: int) -> Text:
 
 
 def _draw_slots_or_role(node: NodeStatus, width: int) -> Text:
-    return (_draw_role if node.role is ServerRole.SENTINEL else _draw_slots)(node, width)
+    return (_draw_slots if node.is_node else _draw_role)(node, width)
 
 
 def _draw_slots(node: NodeStatus, width: int) -> Text:
@@ -128,7 +128,7 @@ def _covers(slots: int, part: int, parts: int) -> bool:
 
 def _draw_number(node: NodeStatus, text: str) -> Text:
     """Return a statistic's cell. It is blank for an unreachable node, whose values are stale."""
-    return Text(text if node.is_reachable and node.role is not ServerRole.SENTINEL else "")
+    return Text(text if node.is_reachable and node.is_node else "")
 
 
 def _draw_keys(node: NodeStatus, width: int) -> Text:
@@ -206,6 +206,8 @@ def draw_title(survey: Survey, width: int) -> Text:
     ]
     if survey.sentinels:
         counts.append(count(len(survey.sentinels), "sentinel"))
+    if survey.routers:
+        counts.append(count(len(survey.routers), "router"))
     text = Text(", ".join(versions) + (" cluster" if survey.is_cluster else ""), "bold")
     text.append(f"  {', '.join(counts)}", "not bold")
     verdict, level = survey.verdict

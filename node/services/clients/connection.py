@@ -6,13 +6,13 @@ Behaviour follows Redis's ``acceptCommonHandler``, ``helloCommand``, ``resetComm
 
 from __future__ import annotations
 
-import re
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.arguments import REDACTED, SYNTAX_ERROR, arity_error, cut_at_nul, integer
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.proxies import SENTINEL_NAME
 from sentrio.node.engine.session import (
     CLASS_REPLICA,
     GATE_NO_TOUCH,
@@ -47,10 +47,6 @@ if TYPE_CHECKING:
 
 GROUP: Final = Group("connection")
 RESET: Final = Status(b"RESET")
-
-# The names that a sentinel gives to its two connections to a server (``setClientName`` in Redis's
-# sentinel.c).
-SENTINEL_NAME: Final = re.compile(rb"sentinel-[0-9a-f]{8}-(?:cmd|pubsub)")
 
 GRAPHIC: Final = bytes(range(33, 127))
 

@@ -48,8 +48,9 @@ class Pause(Component):
     milliseconds.
     """
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, stage: int = STAGE_PAUSE) -> None:
         super().__init__(server.engine)
+        self._stage = stage  # of its guard
         self.mode = PAUSE_NONE
         self.until = 0
         self.on_change: list[Callable[[], None]] = []  # called when a pause has begun or ended
@@ -69,7 +70,7 @@ class Pause(Component):
         old_mode, old_until = self._pauses.get(purpose, (PAUSE_NONE, 0))
         self._pauses[purpose] = (max(old_mode, mode), max(old_until, until))
         if self.mode == PAUSE_NONE:
-            self.engine.guards.add(STAGE_PAUSE, self.guard)
+            self.engine.guards.add(self._stage, self.guard)
         self._combine()
         # The rest of a transaction still writes, so it must delete any expired key it accesses.
         self.engine.propagation.call_after_unit(self._update_expiry)

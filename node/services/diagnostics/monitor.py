@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.command import ADMIN, SKIP_MONITOR, Command, Group
 from sentrio.node.engine.component import Component
+from sentrio.node.engine.proxies import is_internal
 from sentrio.node.engine.session import GATE_NO_KEYSPACE, GATE_REPLY, REPLY_OFF, Session
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
 from sentrio.node.protocol.words import quote
@@ -39,7 +40,7 @@ class Monitor(Component):
 
     def session_reset(self, session: Session) -> None:
         """Turn the client into an ordinary one again."""
-        if session.monitor:
+        if session in self.sessions:
             session.monitor = False
             session.set_gate(GATE_NO_KEYSPACE, False)
             del self.sessions[session]
@@ -50,20 +51,11 @@ class Monitor(Component):
         """Send a command to all monitors."""
         if command.flags & (ADMIN | SKIP_MONITOR):
             return
-        microseconds = int(self.engine.clock.wall() * 1_000_000)
-        source = session.socket.address
-        if not session.id:
-            source = b"lua"  # the client of commands that scripts call
-        elif session.socket.is_unix:
-            source = b"unix:" + source.removesuffix(b":0")
-        line = b"+%d.%06d [%d %b] %b\r\n" % (
-            microseconds // 1_000_000,
-            microseconds % 1_000_000,
-            session.db.index,
-            source,
-            b" ".join([quote(argument) for argument in argv]),
-        )
+        line = format_line(session, session.db.index, argv)
         for monitor in self.sessions:
+            # Routers report their clients' requests themselves, and get what they cannot see.
+            if monitor.is_proxy and session.id and (session.is_routed or is_internal(session)):
+                continue
             if not (monitor.gate & GATE_REPLY and monitor.reply_mode == REPLY_OFF):
                 monitor.send(line)
 
@@ -86,3 +78,20 @@ class Monitor(Component):
         ctx.monitor = True
         ctx.set_gate(GATE_NO_KEYSPACE, True)
         return OK
+
+
+def format_line(session: Session, database: int, argv: list[bytes]) -> bytes:
+    """Return the encoded line about a client's request, with the current time."""
+    microseconds = int(session.engine.clock.wall() * 1_000_000)
+    source = session.socket.address
+    if not session.id:
+        source = b"lua"  # the client of commands that scripts call
+    elif session.socket.is_unix:
+        source = b"unix:" + source.removesuffix(b":0")
+    return b"+%d.%06d [%d %b] %b\r\n" % (
+        microseconds // 1_000_000,
+        microseconds % 1_000_000,
+        database,
+        source,
+        b" ".join([quote(argument) for argument in argv]),
+    )

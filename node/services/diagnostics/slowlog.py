@@ -60,16 +60,17 @@ TYPED_HELP: Final = (
 class SlowLogEntry:
     """A logged command.
 
-    ``time`` is in Unix seconds. ``value`` is a duration in microseconds, or a size in bytes.
+    ``time_us`` is in Unix microseconds. ``value`` is a duration in microseconds, or a size in
+    bytes.
     """
 
-    __slots__ = ("id", "time", "value", "arguments", "address", "name")
+    __slots__ = ("id", "time_us", "value", "arguments", "address", "name")
 
     def __init__(
-        self, id: int, time: int, value: int, arguments: list[bytes], address: bytes, name: bytes
+        self, id: int, time_us: int, value: int, arguments: list[bytes], address: bytes, name: bytes
     ) -> None:
         self.id = id
-        self.time = time
+        self.time_us = time_us
         self.value = value
         self.arguments = arguments
         self.address = address
@@ -102,7 +103,7 @@ class ThresholdLog:
             self.entries.appendleft(
                 SlowLogEntry(
                     self._next_id,
-                    int(now),
+                    int(now * 1_000_000),
                     value,
                     arguments,
                     client.socket.address,
@@ -113,10 +114,20 @@ class ThresholdLog:
         while len(self.entries) > self.max_entries:
             self.entries.pop()
 
-    def show(self, count: int) -> Reply:
-        """Return the newest ``count`` entries in the format of GET, or all for -1."""
+    def show(self, count: int, is_proxy: bool) -> Reply:
+        """Return the newest ``count`` entries in the format of GET, or all for -1.
+
+        A proxy gets the exact time as the ID, by which it merges the logs of several nodes.
+        """
         return [
-            [entry.id, entry.time, entry.value, entry.arguments, entry.address, entry.name]
+            [
+                entry.time_us if is_proxy else entry.id,
+                entry.time_us // 1_000_000,
+                entry.value,
+                entry.arguments,
+                entry.address,
+                entry.name,
+            ]
             for entry in islice(self.entries, len(self.entries) if count == -1 else count)
         ]
 
@@ -228,7 +239,7 @@ class SlowLog(Component):
             raise subcommand_error(argv)
         if len(argv) == 3:
             count = bounded_integer(argv[2], -1, error=NEGATIVE_COUNT)
-        return self.slow.show(count)
+        return self.slow.show(count, ctx.is_proxy)
 
     @GROUP.command(
         "slowlog|len",
@@ -284,7 +295,7 @@ class SlowLog(Component):
     def get_typed(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the newest entries of a type."""
         count = bounded_integer(argv[2], -1, error=NEGATIVE_COUNT)
-        return self._find(argv[3]).show(count)
+        return self._find(argv[3]).show(count, ctx.is_proxy)
 
     @GROUP.command(
         "commandlog|len",

@@ -33,6 +33,8 @@ TLS_ARGUMENTS: Final = (
     *("--port", "0", "--tls-cluster", "yes"),
     *(word for name, value in DIRECTIVES.items() for word in (f"--{name}", value)),
 )
+DATABASES: Final = 16
+"""The nodes' `cluster-databases`: as many as one server has."""
 DOWN_AFTER_MS: Final = 2000
 """The default of the sentinels' `down-after-milliseconds`."""
 NODE_TIMEOUT_MS: Final = 5000
@@ -143,6 +145,8 @@ class ClusterPlan:
             *("--tls-port" if self.tls else "--port", str(address.port), "--bind", address.host),
             *(TLS_ARGUMENTS if self.tls else ()),
             *("--cluster-enabled", "yes", "--cluster-node-timeout", str(NODE_TIMEOUT_MS)),
+            # Another program may be Redis, which has no such directive.
+            *(() if self.node_command else ("--cluster-databases", str(DATABASES))),
             *("--cluster-replica-no-failover", "yes" if self.sentinels else "no"),
             # By default, a master waits for more replicas before it sends them its data.
             *("--appendonly", "yes", "--repl-diskless-sync-delay", "0"),

@@ -1,0 +1,80 @@
+"""The routers of a cluster, as its nodes know them. Redis's and Valkey's nodes know none."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+import trio
+
+from sentrio.cluster.operator.deployment.diagnosis import Finding
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.node.client.address import Address, parse_address
+from sentrio.node.client.codec import parse_pairs
+from sentrio.node.client.errors import ErrorReply, Unreachable
+
+ROUTER_DOWN: Final = "router-down"
+PING_TIMEOUT_SECONDS: Final = 0.5
+
+
+@dataclass(frozen=True, slots=True)
+class RouterReport:
+    """A router, and the seconds since it last announced itself or lost its connection."""
+
+    address: Address
+    is_up: bool
+    silent: int
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the report for `--json`."""
+        return {"address": str(self.address), "state": "ok" if self.is_up else "down"}
+
+
+async def fetch_routers(pool: NodePool, nodes: Iterable[Address]) -> list[RouterReport] | None:
+    """Return the routers that the first of these nodes to answer knows, or None if none does.
+
+    A router is up if the nodes hear from it, which also works from outside their network, or if it
+    answers a PING: it may only have lost its connection to a node a moment ago.
+    """
+    for node in nodes:
+        with suppress(ErrorReply, Unreachable):
+            reply = await pool.call(node, "CLUSTER", "ROUTERS")
+            break
+    else:
+        return None
+    reports = [
+        RouterReport(
+            parse_address(each["address"]), each["state"] == "ok", each["silent-ms"] // 1000
+        )
+        for each in map(parse_pairs, reply)
+    ]
+
+    async def ping(number: int) -> None:
+        connection = pool.open_anonymous(reports[number].address, PING_TIMEOUT_SECONDS)
+        with closing(connection), suppress(Unreachable):
+            await connection.pipeline([["PING"]])
+            reports[number] = replace(reports[number], is_up=True)
+
+    async with trio.open_nursery() as nursery:
+        for number, report in enumerate(reports):
+            if not report.is_up:
+                nursery.start_soon(ping, number)
+    return reports
+
+
+def diagnose_routers(routers: Sequence[RouterReport]) -> list[Finding]:
+    """Return a finding for each router that is down: a warning, as long as another one is up."""
+    is_any_up = any(router.is_up for router in routers)
+    return [
+        Finding(
+            ROUTER_DOWN,
+            f"The router {router.address} has been down for {router.silent} s. Start it again "
+            "(`sentrio router`), or if it is gone for good, send any node CLUSTER ROUTERS FORGET "
+            f"{router.address}.",
+            warning=is_any_up,
+        )
+        for router in routers
+        if not router.is_up
+    ]

@@ -1,0 +1,59 @@
+"""Commands without keys that not just any node can execute: those for one slot, or for one node."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from sentrio.cluster.machine.slots import key_slot
+from sentrio.cluster.router.guard import NO_SLOT
+from sentrio.node.protocol.number import parse_integer
+from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
+from sentrio.node.protocol.slots import SLOTS
+
+if TYPE_CHECKING:
+    from sentrio.cluster.router.broadcasting import Broadcasting
+    from sentrio.cluster.router.guard import Client, RouterGuard
+    from sentrio.node.engine.command import Command
+
+NO_SWAP: Final = Error(
+    b"ERR SWAPDB cannot swap the databases of all shards at once. Let the clients SELECT the other "
+    b"database instead, or move keys with MOVE."
+)
+# Subcommands of DEBUG whose first argument is a key, and those about all data.
+DEBUG_BY_KEY: Final = frozenset((b"object", b"sdslen", b"listpack", b"quicklist"))
+DEBUG_AT_MASTERS: Final = frozenset((b"digest", b"loadaof", b"reload", b"set-active-expire"))
+
+
+def add_keyless_handlers(guard: RouterGuard, broadcasting: Broadcasting) -> None:
+    """Route or refuse these commands."""
+    guard.handlers[b"swapdb"] = lambda client, command, argv: NO_SWAP
+    guard.handlers[b"debug"] = partial(_route_debug, guard, broadcasting)
+    for name in (b"cluster|countkeysinslot", b"cluster|getkeysinslot", b"cluster|flushslot"):
+        guard.handlers[name] = partial(_route_by_slot, guard)
+
+
+def _route_by_slot(
+    guard: RouterGuard, client: Client, command: Command, argv: list[bytes]
+) -> Reply:
+    slot = parse_integer(argv[2])
+    if guard.fence(client, command, argv):
+        guard.forward(client, command, argv, NO_SLOT if slot is None else slot % SLOTS)
+    return NO_REPLY
+
+
+def _route_debug(
+    guard: RouterGuard,
+    broadcasting: Broadcasting,
+    client: Client,
+    command: Command,
+    argv: list[bytes],
+) -> Reply:
+    word = argv[1].lower()
+    if word in DEBUG_AT_MASTERS:
+        return broadcasting.broadcast(client, command, argv)
+    if word not in DEBUG_BY_KEY or len(argv) < 3:
+        guard.forward(client, command, argv, NO_SLOT)
+    elif guard.fence(client, command, argv):
+        guard.forward(client, command, argv, key_slot(argv[2]))
+    return NO_REPLY

@@ -1,0 +1,271 @@
+"""MONITOR over the whole deployment.
+
+Each router reports the requests of its own clients as it receives them: with their real addresses,
+and without its own steps, retries and probes. The nodes add what routers cannot see: the commands
+of scripts, and of cluster clients. A monitor has a connection to every node and every other router,
+with its own rights. While there is no monitor, nothing here is on the path of a request.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable
+from contextlib import closing
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from sentrio.cluster.router.clients import NO_NODE, is_application, parse_line
+from sentrio.cluster.router.upstream import UpstreamNode
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply as PlainReply
+from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.engine.admission import NEVER_QUEUED
+from sentrio.node.engine.arguments import REDACTED
+from sentrio.node.engine.command import ADMIN, MAY_REPLICATE, READONLY, WRITE, Command
+from sentrio.node.engine.guards import STAGE_ROUTER_MONITOR
+from sentrio.node.engine.proxies import is_internal_name
+from sentrio.node.engine.session import GATE_NO_KEYSPACE, REPLY_OFF, Session
+from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply
+from sentrio.node.services.diagnostics.monitor import format_line
+
+if TYPE_CHECKING:
+    from sentrio.cluster.router.guard import Client, RouterGuard
+    from sentrio.cluster.router.peers import Peers
+    from sentrio.node.engine.blocking import Wait
+
+Source = UpstreamNode | Address  # a node, or a router
+
+DISCOVERY_INTERVAL_SECONDS: Final = 1.0
+MAX_HIDDEN_ADDRESSES: Final = 65536  # for each of Redis's or Valkey's nodes
+DENIALS: Final = ("NOPERM", "NOAUTH", "WRONGPASS")
+NO_KEYSPACE: Final = Error(b"ERR Replica can't interact with the keyspace")
+# The client's address, the command, and the rest.
+LINE: Final = re.compile(rb'\S+ \[\d+ (\S+)\] "([^"]*)"(.*)')
+NEW_NAME: Final = re.compile(rb' "SETNAME" "([^"]*)"', re.IGNORECASE)
+# A node cannot tell whose these are, because a connection sends them before it has a name.
+HANDSHAKE: Final = (b"auth", b"hello", b"reset")
+
+
+class Monitoring:
+    """Routes MONITOR, and reports this router's requests. ``start`` begins a task."""
+
+    def __init__(
+        self,
+        guard: RouterGuard,
+        peers: Peers,
+        start: Callable[[Callable[[], Awaitable[None]]], None],
+    ) -> None:
+        self.dispatcher = guard.dispatcher
+        self.peers = peers
+        self._guard = guard
+        self._engine = guard.dispatcher.engine
+        self._start = start
+        self._feeds: dict[Session, MonitorFeed] = {}
+        # Each client's last request, which passes the guards again if it has had to wait.
+        self._last_requests: dict[Session, list[bytes]] = {}
+        guard.handlers[b"monitor"] = self._monitor
+
+    def _monitor(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
+        if client.count:
+            return self._guard.wait_for_replies(client, command, argv)
+        if client.session not in self._feeds:
+            if not self._feeds:
+                self._engine.guards.add(STAGE_ROUTER_MONITOR, self._observe)
+            feed = MonitorFeed(self, client, self._guard.block(client, command, argv))
+            self._feeds[client.session] = feed
+            self._start(feed.run)
+        return NO_REPLY
+
+    def forget(self, session: Session) -> None:
+        """Handle the end of a client, or its RESET."""
+        self._last_requests.pop(session, None)
+        feed = self._feeds.pop(session, None)
+        if feed is not None:
+            feed.scope.cancel()
+            session.monitor = False
+            session.set_gate(GATE_NO_KEYSPACE, False)
+            if not self._feeds:
+                self._engine.guards.remove(self._observe)
+                self._last_requests = {}
+
+    def _observe(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
+        if not session.is_routed or session.is_proxy:
+            return None
+        if session.monitor and command.flags & (READONLY | WRITE | MAY_REPLICATE):
+            return NO_KEYSPACE
+        last = self._last_requests.get(session, [])
+        self._last_requests[session] = argv
+        # HELLO is routed a second time without its three words of credentials.
+        is_hello = command.name == b"hello"
+        if argv is last or (is_hello and last[:2] == argv[:2] and len(last) == len(argv) + 3):
+            return None
+        if is_hello and b"PROXY" in argv:
+            return None
+        transaction = session.transaction
+        if transaction is not None:
+            if command.name not in NEVER_QUEUED:
+                return None
+            if command.name == b"exec" and not transaction.has_failed:
+                for queued in transaction.queue:
+                    self._report(session, queued.command, queued.argv)
+        self._report(session, command, argv)
+        return None
+
+    def _report(self, session: Session, command: Command, argv: list[bytes]) -> None:
+        if command.flags & ADMIN:
+            return
+        database = session.db.index
+        if command.name == b"select" and len(argv[1]) < 10 and argv[1].isdigit():
+            if int(argv[1]) < len(self._engine.keyspace.databases):
+                database = int(argv[1])
+        line = format_line(session, database, _redact(command, argv))
+        for feed in self._feeds.values():
+            feed.send(line)
+
+
+class MonitorFeed:
+    """The connections of one client that has sent MONITOR. Cancelling ``scope`` ends them."""
+
+    def __init__(self, monitoring: Monitoring, client: Client, wait: Wait) -> None:
+        self.scope = trio.CancelScope()
+        self._monitoring = monitoring
+        self._peers = monitoring.peers
+        self._client = client
+        self._session = client.session
+        self._wait = wait
+        self._sources: dict[Source, trio.CancelScope] = {}
+        self._is_permitted = False  # a node has accepted the client's MONITOR
+        self._denial = b""
+
+    def send(self, line: bytes) -> None:
+        """Pass an encoded line on, once the client has got its OK."""
+        if self._session.monitor and self._session.reply_mode != REPLY_OFF:
+            self._session.send(line)
+
+    async def run(self) -> None:
+        """Answer MONITOR, and follow the servers until the client leaves or loses the right."""
+        session = self._session
+        with self.scope:
+            await self._peers.wait_for_cluster()
+            async with trio.open_nursery() as nursery:
+                for settled in await self._update(nursery):
+                    await settled.wait()
+                if self._denial or not self._is_permitted:
+                    self._reply(Error(self._denial or NO_NODE))
+                    self._monitoring.forget(session)
+                    return
+                session.monitor = True
+                session.set_gate(GATE_NO_KEYSPACE, True)
+                self._reply(OK)
+                if session.is_proxy:  # the nodes have only had to check the rights
+                    nursery.cancel_scope.cancel()
+                    return
+                while True:
+                    await trio.sleep(DISCOVERY_INTERVAL_SECONDS)
+                    self._monitoring.dispatcher.refresh_soon()
+                    await self._update(nursery)
+
+    def _reply(self, reply: Reply) -> None:
+        if self._session.blocked is self._wait:
+            self._session.engine.blocking.finish(self._wait, reply)
+
+    async def _update(self, nursery: trio.Nursery) -> list[trio.Event]:
+        """Connect to new servers. Return events that are set when each has answered or failed."""
+        wanted: list[Source] = [*self._peers.list_nodes()]
+        if not self._session.is_proxy:
+            wanted += await self._peers.find_routers()
+        for source, scope in self._sources.items():
+            if source not in wanted:
+                scope.cancel()
+        events = []
+        for source in wanted:
+            if source not in self._sources:
+                self._sources[source] = trio.CancelScope()
+                events.append(trio.Event())
+                nursery.start_soon(self._follow, source, events[-1])
+        return events
+
+    async def _follow(self, source: Source, settled: trio.Event) -> None:
+        try:
+            with self._sources[source]:
+                if isinstance(source, UpstreamNode):
+                    await self._follow_node(source, settled)
+                elif connection := await self._peers.connect_to_router(self._client, source):
+                    await connection.listen(["MONITOR"], partial(self._take, settled, None))
+        except ErrorReply as error:
+            if isinstance(source, UpstreamNode) and error.code in DENIALS:
+                self._denial = error.text.encode()
+                if self._session.monitor and self._session.close is not None:
+                    self._session.close()
+        except Unreachable:
+            pass  # it is tried again as long as it is listed
+        finally:
+            del self._sources[source]
+            settled.set()
+
+    async def _follow_node(self, node: UpstreamNode, settled: trio.Event) -> None:
+        process = (await self._peers.identify([node])).get(node)
+        # Our nodes leave out internal connections themselves, also their master's.
+        if process is None or not (process.is_sentrio or self._is_master(node)):
+            return
+        with closing(await self._peers.connect_to_node(self._client, node, process)) as connection:
+            hidden: dict[bytes, None] = {}
+            if not process.is_sentrio:
+                (text,) = await connection.pipeline([["CLIENT", "LIST"]])
+                lines = [] if isinstance(text, ErrorReply) else map(parse_line, text.splitlines())
+                hidden = {fields[b"addr"]: None for fields in lines if not is_application(fields)}
+
+            def is_shown(line: bytes) -> bool:
+                if process.is_sentrio:
+                    return _is_from_application({}, line)
+                if not self._is_master(node):
+                    raise Unreachable(f"{node} has become a replica")
+                return _is_from_application(hidden, line)
+
+            await connection.listen(["MONITOR"], partial(self._take, settled, is_shown))
+
+    def _is_master(self, node: UpstreamNode) -> bool:
+        return node not in self._monitoring.dispatcher.slotless_nodes
+
+    def _take(
+        self, settled: trio.Event, is_shown: Callable[[bytes], bool] | None, message: PlainReply
+    ) -> None:
+        """Handle a message of a node, or without ``is_shown`` of a router."""
+        if isinstance(message, ErrorReply):
+            raise message
+        if not settled.is_set():
+            self._is_permitted |= is_shown is not None
+            settled.set()
+        elif is_shown is None or is_shown(message):
+            self.send(b"+%b\r\n" % message)
+
+
+def _is_from_application(hidden: dict[bytes, None], line: bytes) -> bool:
+    """Return whether a node's line is shown. Add the addresses of new links to ``hidden``."""
+    found = LINE.fullmatch(line)
+    if found is None:
+        return True
+    address, word = found[1], found[2].lower()
+    if word in (b"hello", b"client") and (name := NEW_NAME.search(found[3])):
+        hidden.pop(address, None)
+        if is_internal_name(name[1]):
+            hidden[address] = None
+            if len(hidden) > MAX_HIDDEN_ADDRESSES:
+                del hidden[next(iter(hidden))]
+    return address not in hidden and word not in HANDSHAKE
+
+
+def _redact(command: Command, argv: list[bytes]) -> list[bytes]:
+    """Return a request without the passwords that a node's handler would hide."""
+    if command.name == b"auth":
+        return [argv[0], *[REDACTED] * (len(argv) - 1)]
+    if command.name not in (b"hello", b"migrate"):
+        return argv
+    counts = {b"auth": 2} if command.name == b"hello" else {b"auth": 1, b"auth2": 2}
+    words = list(argv)
+    for at, word in enumerate(argv):
+        for secret in range(at + 1, min(at + 1 + counts.get(word.lower(), 0), len(argv))):
+            words[secret] = REDACTED
+    return words
