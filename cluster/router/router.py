@@ -16,6 +16,7 @@ from sentrio.cluster.router.clients import ClusterClients
 from sentrio.cluster.router.cursors import Cursors
 from sentrio.cluster.router.discovery import NO_ACCESS, Discovery
 from sentrio.cluster.router.dispatcher import RETRY_DELAY_NS, Dispatcher
+from sentrio.cluster.router.encoded import read_text
 from sentrio.cluster.router.guard import Client, RouterGuard
 from sentrio.cluster.router.info import ROUTER_SECTION
 from sentrio.cluster.router.keyless import add_keyless_handlers

@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Final
 from mypy_extensions import i64, mypyc_attr
 
 from sentrio.node.engine.promises import SUPPRESSED, Promises
-from sentrio.node.engine.recording import STREAM_ENDED
 from sentrio.node.engine.proxies import ROUTER_NAME
+from sentrio.node.engine.recording import STREAM_ENDED
 from sentrio.node.engine.session import LARGE_REPLY
 from sentrio.node.protocol.replies import ERROR, PUSH, MalformedReply, ReplySplitter
 from sentrio.node.protocol.resp import encode_error, encode_request

@@ -108,7 +108,6 @@ def test_scripts_cannot_name_a_node(cluster: Cluster, word: str) -> None:
     "words",
     [
         "REPLICAOF NO ONE",
-        "CLUSTER RESET",
         "SYNC",
         "PSYNC ? -1",
         "REPLCONF ACK 1",

@@ -68,7 +68,7 @@ def plan_failover(observer: DeploymentObserver, node: NodeStatus) -> PendingActi
 
 def choose_replica(survey: Survey, node: NodeStatus) -> tuple[NodeStatus, NodeStatus]:
     """Return the replica to promote and its master. Raises Refused."""
-    if node.role is ServerRole.SENTINEL:
+    if not node.is_node:
         raise Refused("Choose a master or a replica.")
     if node.role is ServerRole.REPLICA and node.master is not None:
         master = survey.find(node.master)

@@ -28,7 +28,7 @@ def compare(before: Survey, after: Survey, now: dt.datetime) -> list[tuple[str, 
     for node in after.all():
         was = old.pop(node.address, None)
         if was is None:
-            if node.role not in (ServerRole.SENTINEL, ServerRole.UNKNOWN):
+            if node.role not in (ServerRole.SENTINEL, ServerRole.ROUTER, ServerRole.UNKNOWN):
                 events.append((f"{node.address} joined as {_describe(node)}", Severity.GOOD))
             continue
         is_new = was.state == CONNECTING and node.state == OK

@@ -1,0 +1,443 @@
+"""Through routers, the commands about the server concern the whole cluster."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Iterator
+from functools import partial
+from typing import Any
+
+import pytest
+import redis
+
+from sentrio.testing import Cluster, RouterProcess, ServerProcess, free_port, wait_until
+from tests.clusters import OURS, REAL, make_cluster, run_tool
+from tests.conftest import require_oracle
+from tests.integration.test_top import read_json
+from tests.servers import node_command
+from tests.wire import OK, PONG, Client, Double, Error, Map, Push, Reply, Simple, Verbatim
+
+KEYS = ("b", "c", "a")  # one for each of three masters, in their order
+
+
+@pytest.fixture(scope="module")
+def port() -> int:
+    """Return the port of a node at which it is a router."""
+    return free_port()
+
+
+@pytest.fixture(scope="module")
+def cluster(port: int) -> Iterator[Cluster]:
+    """Three masters, the last of which is a router too, and a replica of the first."""
+    with make_cluster([OURS] * 2, directives=("--cluster-databases", "16")) as group:
+        group.add(node_command(), "--router-port", str(port))
+        group.add(node_command())
+        yield group.form(3, {3: 0})
+
+
+@pytest.fixture(scope="module")
+def other_router(cluster: Cluster) -> Iterator[RouterProcess]:
+    with RouterProcess(cluster.nodes) as router:
+        assert cluster.router.call("DBSIZE") >= 0
+        wait_until(
+            lambda: all(len(node.call("CLUSTER", "ROUTERS")) == 3 for node in cluster.nodes),
+            "three routers",
+        )
+        yield router
+
+
+@pytest.fixture
+def client(cluster: Cluster) -> Iterator[Client]:
+    with Client(cluster.router) as connected:
+        assert connected("FLUSHALL") == OK
+        yield connected
+
+
+def get_error(reply: Reply) -> bytes:
+    assert isinstance(reply, Error), reply
+    return reply.text
+
+
+def get_address(client: Client) -> str:
+    return "{}:{}".format(*client.socket.getsockname())
+
+
+def read_monitor(monitor: Client, *last_words: str) -> list[str]:
+    """Return lines without their times, until each of these words has appeared."""
+    lines: list[str] = []
+    while not all(any(f'"{word}"' in line for line in lines) for word in last_words):
+        reply = monitor.read()
+        assert isinstance(reply, Simple), reply
+        lines.append(reply.text.decode().partition(" ")[2])
+    return lines
+
+
+def describe_shape(reply: Reply) -> Any:
+    """Return the types in a reply, and the names of its maps."""
+    if isinstance(reply, Map):
+        return {
+            name if isinstance(name, bytes) else int: describe_shape(v) for name, v in reply.pairs
+        }
+    if isinstance(reply, list):
+        return sorted({repr(describe_shape(item)) for item in reply})
+    return type(reply).__name__
+
+
+# Databases.
+
+
+def test_other_databases_follow_their_slots(cluster: Cluster, client: Client, port: int) -> None:
+    assert client("SET", "b", 1) == OK
+    assert client("MOVE", "b", 15) == 1
+    assert client("SELECT", 15) == OK
+    assert client("COPY", "b", "{b}2", "DB", 3) == 1
+    assert b"SELECT the other database" in get_error(client("SWAPDB", 0, 15))
+    slot = cluster[0].call("CLUSTER", "KEYSLOT", "b")
+    cluster.reshard(slot, to=cluster[1])
+    try:
+        assert client("GET", "b") == b"1"
+        with Client(port) as at_node:
+            assert at_node("SELECT", 15) == OK
+            assert at_node("CLUSTER", "COUNTKEYSINSLOT", slot) == 1
+        assert list(cluster.router.info("keyspace")) == ["db3", "db15"]
+        nodes = run_tool("check", cluster[0].endpoint, "--json").document["nodes"]
+        assert [node["keys"] for node in nodes if node["id"] == cluster[1].id] == [2]
+    finally:
+        cluster.reshard(slot, to=cluster[0])
+
+
+# Reports.
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_reports_have_the_shape_of_one_servers(
+    cluster: Cluster, oracle: ServerProcess, protocol: int
+) -> None:
+    reports = (
+        *("FUNCTION STATS", "LATENCY HISTOGRAM set", "LATENCY LATEST", "LATENCY HISTORY command"),
+        *("LATENCY GRAPH command", "LATENCY DOCTOR", "LATENCY RESET", "MEMORY DOCTOR", "DBSIZE"),
+        *("MEMORY MALLOC-STATS", "MEMORY PURGE", "SLOWLOG GET", "SLOWLOG LEN", "SLOWLOG RESET"),
+        *("PUBSUB NUMSUB a", "PUBSUB CHANNELS", "PUBSUB NUMPAT", "LASTSAVE", "SAVE", "INFO"),
+        *("CLIENT LIST", "CONFIG GET hz", "CONFIG RESETSTAT", "DEBUG DIGEST", "DEBUG OBJECT a"),
+        *("FUNCTION LIST", "SCRIPT EXISTS a", "KEYS *", "ACL LOG RESET", "ACL LOG", "ROLE"),
+    )
+    shapes = []
+    for server in (cluster.router, oracle):
+        with Client(server, protocol) as each:
+            assert each("CONFIG", "SET", "latency-monitor-threshold", 5) == OK
+            for key in KEYS:
+                assert each("SET", key, 1) == OK
+            assert each("DEBUG", "SLEEP", "0.012") == OK
+            shapes.append({words: describe_shape(each(*words.split())) for words in reports})
+            assert each("CONFIG", "SET", "latency-monitor-threshold", 0) == OK
+    assert shapes[0] == shapes[1]
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_statistics_are_sums(cluster: Cluster, client: Client, protocol: int) -> None:
+    with cluster.router.client(protocol=protocol, decode_responses=True) as db:
+        db.config_resetstat()
+        for key, seconds in zip(KEYS, (1000, None, None), strict=True):
+            db.set(key, 1, ex=seconds)
+            with pytest.raises(redis.ResponseError):
+                db.lpush(key, 1)
+        stats: Any = db.memory_stats()
+        info: Any = db.info("everything")
+    assert stats["keys.count"] == 3
+    share = 100 * stats["dataset.bytes"] / stats["total.allocated"]
+    assert float(stats["dataset.percentage"]) == pytest.approx(share)
+    assert info["total_system_memory"] == int(cluster[0].info()["total_system_memory"])
+    ratio = info["used_memory_rss"] / info["used_memory"]
+    assert info["mem_fragmentation_ratio"] == pytest.approx(ratio, abs=0.01)
+    assert (info["process_id"], info["tcp_port"]) == (cluster.router.pid, cluster.router.port)
+    assert (info["role"], info["connected_slaves"], "slave0" in info) == ("master", 0, False)
+    assert (info["cmdstat_set"]["calls"], info["errorstat_WRONGTYPE"]) == (3, {"count": 3})
+    assert (info["db0"]["keys"], info["db0"]["expires"]) == (3, 1)
+    with Client(cluster.router, 3) as modern:
+        histogram: Any = modern("LATENCY", "HISTOGRAM", "set")
+        memory: Any = modern("MEMORY", "STATS")
+    (_, calls), (_, distribution) = histogram.pairs[0][1].pairs
+    assert calls == distribution.pairs[-1][1] == 3
+    assert isinstance(dict(memory.pairs)[b"fragmentation"], Double)
+
+
+def test_the_slow_log_is_in_the_order_of_time(client: Client) -> None:
+    assert client("CONFIG", "SET", "slowlog-log-slower-than", 0) == OK
+    assert client("SLOWLOG", "RESET") == OK
+    for key in KEYS * 2:
+        client("INCR", key)
+    assert client("CONFIG", "SET", "slowlog-log-slower-than", -1) == OK
+    entries: Any = client("SLOWLOG", "GET", -1)
+    keys = [entry[3][1].decode() for entry in entries if entry[3][0] == b"INCR"]
+    assert keys == list(reversed(KEYS * 2))
+    assert client("SLOWLOG", "LEN") == len(entries)
+    assert client("SLOWLOG", "GET", 2) == entries[:2]
+    assert client("CONFIG", "SET", "slowlog-log-slower-than", 10000) == OK
+
+
+def test_denials_at_all_masters_are_one_entry(cluster: Cluster, client: Client) -> None:
+    assert client("ACL", "SETUSER", "reader", "on", ">pass", "+get", "~*") == OK
+    assert client("ACL", "LOG", "RESET") == OK
+    with Client(cluster.router) as reader:
+        assert reader("AUTH", "reader", "pass") == OK
+        for request in (*(["INCR", key] for key in KEYS), ["MONITOR"]):
+            assert get_error(reader(*request)).startswith(b"NOPERM")
+        log: Any = client("ACL", "LOG")
+        assert [entry[1] for entry in log if b"incr" in entry] == [3]
+        assert client("ACL", "DELUSER", "reader") == 1
+        assert reader.read_rest() == b""
+
+
+# Clients.
+
+
+@pytest.mark.parametrize("is_node", [False, True])
+def test_clients_of_all_routers_and_nodes(
+    cluster: Cluster, other_router: RouterProcess, port: int, is_node: bool
+) -> None:
+    with (
+        Client(port if is_node else cluster.router) as admin,
+        Client(cluster.router) as first,
+        Client(other_router) as second,
+        Client(port) as third,
+        Client(cluster[0]) as direct,
+    ):
+        apps = (first, second, third, direct)
+        for app in apps:
+            assert app("SET", "b", 1) == OK
+
+        def list_ids(*options: str | int) -> dict[str, int]:
+            text: Any = admin("CLIENT", "LIST", *options)
+            found = re.findall(r"(?m)^id=(\d+) addr=(\S+)", text.decode())
+            assert len(dict(found)) == len(found)
+            return {address: int(number) for number, address in found}
+
+        def list_links(command: str) -> set[str]:
+            text = cluster[0].call("CLIENT", "LIST")
+            return set(re.findall(rf"(?m)^id=(\d+) .* name=sentrio-router .* cmd={command}", text))
+
+        addresses = {get_address(each) for each in (admin, *apps)}
+        wait_until(lambda: list_ids().keys() == addresses, "only the applications")
+        ids = list_ids()
+        assert [ids[get_address(app)] for app in apps[:3]] == [a("CLIENT", "ID") for a in apps[:3]]
+        for app in apps:
+            number = ids[get_address(app)]
+            assert list_ids("ID", number) == {get_address(app): number}
+        for app in (second, direct):
+            app.send("BLPOP", "{b}list", 0)
+            wait_until(partial(admin, "CLIENT", "UNBLOCK", ids[get_address(app)]), "the end")
+            assert not app.read()
+        assert admin("CLIENT", "KILL", get_address(second)) == OK
+        assert admin("CLIENT", "KILL", "ID", ids[get_address(direct)]) == 1
+        assert get_error(admin("CLIENT", "KILL", "USER", "nobody")).startswith(b"ERR No such user")
+        assert admin("SET", "b", 1) == OK
+        links = list_links("set")
+        killed: Any = admin("CLIENT", "KILL", "TYPE", "normal")
+        assert killed >= 2
+        assert admin("CLIENT", "KILL", "TYPE", "replica") == 0
+        assert list_links("") >= links != set()
+        assert [app.read_rest() for app in apps] == [b""] * 4
+
+
+def test_a_pause_holds_writes_at_all_routers(other_router: RouterProcess, client: Client) -> None:
+    with Client(other_router) as writer, Client(other_router) as reader:
+        assert client("CLIENT", "PAUSE", 600_000, "WRITE") == OK
+        try:
+            writer.send("SET", "a", 1)
+            wait_until(lambda: "flags=b" in repr(client("CLIENT", "LIST")), "the paused write")
+            assert reader("EXISTS", "a") == 0
+        finally:
+            assert client("CLIENT", "UNPAUSE") == OK
+        assert writer.read() == OK
+
+
+def test_no_touch_reaches_the_nodes(cluster: Cluster, client: Client) -> None:
+    for mode in ("ON", "OFF", "ON"):
+        assert client("CLIENT", "NO-TOUCH", mode) == OK
+        assert client("STRLEN", "b") == 0
+        found = re.search(r"flags=T .* cmd=strlen", cluster[0].call("CLIENT", "LIST"))
+        assert bool(found) == (mode == "ON")
+
+
+def test_any_channel_includes_the_events_of_all_masters(cluster: Cluster, client: Client) -> None:
+    with Client(cluster.router, 3) as subscriber:
+        assert subscriber("PSUBSCRIBE", "*") == Push([b"psubscribe", b"*", 1])
+        assert client("CONFIG", "SET", "notify-keyspace-events", "E$") == OK
+        for key in KEYS:
+            client("PUBLISH", "news", key)
+            client("SET", key, 1)
+            messages: list[Any] = [subscriber.read(), subscriber.read()]
+            assert sorted(each.items[2:] for each in messages) == [
+                [channel, key.encode()] for channel in (b"__keyevent@0__:set", b"news")
+            ]
+        assert client("CONFIG", "SET", "notify-keyspace-events", "") == OK
+
+
+# MONITOR.
+
+MONITORED: list[list[Any]] = [
+    ["SET", "a", "x y"],
+    ["MGET", *KEYS],
+    ["DBSIZE"],
+    ["SELECT", 2],
+    ["CONFIG", "GET", "hz"],
+    ["MULTI"],
+    ["INCR", "b"],
+    ["INCR", "a"],
+    ["EXEC"],
+    ["AUTH", "default", "secret"],
+    ["PING"],
+    ["ECHO", "end"],
+]
+
+
+def test_monitor_shows_what_one_server_shows(
+    cluster: Cluster, other_router: RouterProcess, oracle: ServerProcess
+) -> None:
+    seen = []
+    for watched, used in ((cluster.router, other_router), (oracle, oracle)):
+        with Client(watched) as monitor, Client(used) as app:
+            assert monitor("MONITOR") == OK
+            for request in MONITORED:
+                app(*request)
+            lines = read_monitor(monitor, "end")
+            seen.append([line.replace(get_address(app), "app") for line in lines])
+    assert seen[0] == seen[1]
+
+
+@pytest.mark.parametrize("is_node", [False, True])
+def test_monitor_has_scripts_and_cluster_clients(
+    cluster: Cluster, other_router: RouterProcess, port: int, is_node: bool
+) -> None:
+    with (
+        Client(port if is_node else cluster.router) as monitor,
+        Client(port) as app,
+        Client(cluster[0]) as direct,
+    ):
+        assert monitor("MONITOR") == OK
+        app("EVAL", "redis.call('set', KEYS[1], 'one')", 1, "c")
+        app("SET", "a", "two")
+        direct("SET", "b", "three")
+        lines = read_monitor(monitor, "one", "two", "three")
+        assert sorted(line for line in lines if "EVAL" not in line) == sorted(
+            [
+                '[0 lua] "set" "c" "one"',
+                f'[0 {get_address(app)}] "SET" "a" "two"',
+                f'[0 {get_address(direct)}] "SET" "b" "three"',
+            ]
+        )
+        monitor.send("RESET")
+        wait_until(lambda: monitor.read() == Simple(b"RESET"), "the reply")
+        wait_until(lambda: "flags=O" not in cluster[0].call("CLIENT", "LIST"), "the end")
+        assert monitor("PING") == PONG
+
+
+# Settings.
+
+
+def test_a_script_of_eval_is_known_to_all_masters(client: Client) -> None:
+    assert client("EVAL", "return 7", 1, "a") == 7
+    digest = hashlib.sha1(b"return 7").hexdigest()
+    wait_until(lambda: client("SCRIPT", "EXISTS", digest) == [1], "the script")
+    assert client("SCRIPT", "FLUSH") == OK
+    assert [get_error(client("EVALSHA", digest, 1, key))[:8] for key in KEYS] == [b"NOSCRIPT"] * 3
+
+
+def test_a_relative_change_of_a_user_runs_once(cluster: Cluster, client: Client) -> None:
+    assert client("ACL", "SETUSER", "once", ">a", ">b") == OK
+    assert client("ACL", "SETUSER", "once", "<a", "(+get ~x)") == OK
+    (line,) = {node.call("ACL", "LIST")[1] for node in cluster.nodes}
+    assert (line.count("#"), line.count("(")) == (1, 1)
+    assert client("ACL", "DELUSER", "once", "nobody") == 1
+
+
+@pytest.fixture
+def pair() -> Iterator[Cluster]:
+    """A master and its replica, for one test."""
+    with make_cluster([OURS] * 2) as group:
+        yield group.form(1, {1: 0})
+
+
+def test_settings_reach_nodes_that_were_down_or_join(pair: Cluster) -> None:
+    master, replica = pair.nodes
+    router = pair.router
+    router.call("CONFIG", "SET", "maxmemory-samples", 7, "lfu-log-factor", 7)
+    replica.terminate()
+    router.call("CONFIG", "SET", "hz", 7, "sync-sentinel-pass", "hidden")
+    router.call("ACL", "SETUSER", "app", "on", ">hidden", "+@all", "~*")
+    router.call("ACL", "DELUSER", "old")
+    digest = router.call("SCRIPT", "LOAD", "return 1")
+    router.kill()
+    replica.directives += ["--user", "old", "on", "nopass"]
+    replica.directives += ["--lfu-log-factor", "8"]  # newer than the router's value
+    replica.start()
+    joined = pair.add(node_command())
+    joined.call("CONFIG", "SET", "hz", 9)  # so is this
+    pair.meet(joined)
+    wait_until(
+        lambda: all(node.call("SCRIPT", "EXISTS", digest) == [1] for node in pair.nodes),
+        "the script",
+    )
+    names = ("maxmemory-samples", "lfu-log-factor", "hz", "sync-sentinel-pass")
+    for node, values in ((replica, "7 8 7 hidden"), (joined, "7 7 9 hidden")):
+        assert [node.call("CONFIG", "GET", name)[1] for name in names] == values.split()
+        assert node.call("ACL", "LIST") == master.call("ACL", "LIST")
+    files = [path for node in pair.nodes for path in node.folder.iterdir()]
+    assert not [path for path in files if b"hidden" in path.read_bytes()]
+
+    # The nodes know that the router is down.
+    document = run_tool("check", master.endpoint, "--json").document
+    (finding,) = [each for each in document["findings"] if each["kind"] == "router-down"]
+    assert finding["severity"] == "error"
+    assert f"CLUSTER ROUTERS FORGET {router.endpoint}" in finding["text"]
+    survey = read_json(master.endpoint)
+    assert survey["state"] != "all ok"
+    assert [each["state"] for each in survey["nodes"] if each["role"] == "router"] == ["down"]
+
+    # Scripts and MONITOR outlast a failover.
+    with Client(router.start()) as monitor, Client(replica) as direct:
+        assert monitor("MONITOR") == OK
+        replica.wait_until_synchronized()
+        replica.call("CLUSTER", "FAILOVER")
+        pair.wait_until(lambda: replica.is_master, "the failover")
+        assert router.call("EVALSHA", digest, 1, "a") == 1
+        assert direct("SET", "a", "direct") == OK
+        read_monitor(monitor, "direct")
+    assert run_tool("check", master.endpoint, "--json").document["routers"][0]["state"] == "ok"
+
+    # Until a node that has started knows the current users, it serves no data.
+    master.terminate()
+    replica.pause()
+    joined.kill()
+    master.directives += ["--cluster-node-timeout", "600000"]
+    master.launch()
+
+    def refuses() -> bool:
+        with Client(master) as early:
+            return b"users come first" in getattr(early("DBSIZE"), "text", b"")
+
+    pair.wait_until(refuses, "the refusal")
+    replica.resume()
+    wait_until(lambda: not refuses(), "the users")
+    assert master.call("ACL", "USERS") == ["app", "default"]
+
+
+def test_with_nodes_of_redis() -> None:
+    with make_cluster([OURS, REAL], require_oracle()) as cluster:
+        router = cluster.form(2).router
+        with Client(router, 3) as client, Client(router) as monitor, Client(cluster[1]) as direct:
+            assert b"cluster-databases" in get_error(client("SELECT", 1))
+            assert client("ACL", "SETUSER", "app") == OK
+            assert [node.call("ACL", "USERS") for node in cluster.nodes] == [["app", "default"]] * 2
+            assert monitor("MONITOR") == OK
+            assert client("SET", "a", "one") == direct("SET", "a", "two") == OK
+            assert [line.split()[1] for line in read_monitor(monitor, "two")] == [
+                f"{get_address(each)}]" for each in (client, direct)
+            ]
+            text = client("INFO", "everything")
+            assert isinstance(text, Verbatim)
+            assert b"redis_version:7.0" in text.text
+            assert isinstance(client("MEMORY", "STATS"), Map)
+            assert client("CLIENT", "KILL", "ADDR", get_address(direct)) == 1
+            assert direct.read_rest() == b""
