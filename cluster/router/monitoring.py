@@ -25,7 +25,7 @@ from sentrio.node.engine.admission import NEVER_QUEUED
 from sentrio.node.engine.arguments import REDACTED
 from sentrio.node.engine.command import ADMIN, MAY_REPLICATE, READONLY, WRITE, Command
 from sentrio.node.engine.guards import STAGE_ROUTER_MONITOR
-from sentrio.node.engine.proxies import is_internal_name
+from sentrio.node.engine.proxies import ROUTER_NAME, is_internal_name
 from sentrio.node.engine.session import GATE_NO_KEYSPACE, REPLY_OFF, Session
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply
 from sentrio.node.services.diagnostics.monitor import format_line
@@ -91,7 +91,7 @@ class Monitoring:
                 self._last_requests = {}
 
     def _observe(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
-        if not session.is_routed or session.is_proxy:
+        if not session.is_routed:
             return None
         if session.monitor and command.flags & (READONLY | WRITE | MAY_REPLICATE):
             return NO_KEYSPACE
@@ -101,8 +101,8 @@ class Monitoring:
         is_hello = command.name == b"hello"
         if argv is last or (is_hello and last[:2] == argv[:2] and len(last) == len(argv) + 3):
             return None
-        if is_hello and b"PROXY" in argv:
-            return None
+        if is_hello and ROUTER_NAME in argv:
+            return None  # all other requests of a router are administrative
         transaction = session.transaction
         if transaction is not None:
             if command.name not in NEVER_QUEUED:

@@ -96,13 +96,16 @@ def log_in(client: Client, name: str, *rules: str) -> None:
     assert client("AUTH", name, "pw") == OK
 
 
-def test_a_deleted_user_gets_no_rights(process: int) -> None:
+def test_a_deleted_user_gets_no_rights(cluster: Cluster, process: int) -> None:
     """Only a node's own complaint about the arguments shows that it would let the user call."""
     with Client(process) as admin, Client(process) as client:
         log_in(client, "gone", "+get")
         assert admin("AUTH", PASSWORD) == OK
         assert fails(client("CLIENT", "LIST"), b"NOPERM")
-        assert admin("ACL", "DELUSER", "gone") == 1
+        for node in cluster.nodes:  # the router itself would disconnect the client
+            with Client(node) as direct:
+                assert direct("AUTH", PASSWORD) == OK
+                assert direct("ACL", "DELUSER", "gone") == 1
         assert fails(client("CLIENT", "LIST"), b"WRONGPASS")
         for words in ("LIST", "NO-EVICT OFF", "UNBLOCK 999999", "KILL ID 999999"):
             assert not isinstance(admin("CLIENT", *words.split()), Error), words

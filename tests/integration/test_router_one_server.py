@@ -6,6 +6,7 @@ import hashlib
 import re
 from collections.abc import Iterator
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -105,6 +106,21 @@ def test_other_databases_follow_their_slots(cluster: Cluster, client: Client, po
         assert [node["keys"] for node in nodes if node["id"] == cluster[1].id] == [2]
     finally:
         cluster.reshard(slot, to=cluster[0])
+
+
+def test_import_backup_and_top_know_other_databases(
+    cluster: Cluster, client: Client, node: ServerProcess, tmp_path: Path
+) -> None:
+    with Client(node) as source:
+        assert source("SELECT", 9) == source("MSET", "a", "imported", "b", 2) == OK
+    entry = cluster[0].endpoint
+    outcome = run_tool("import", entry, "--from", node.endpoint, "--yes")
+    assert outcome.code == 0, outcome
+    assert client("SELECT", 9) == OK
+    assert client("MGET", "a", "b") == [b"imported", b"2"]
+    assert run_tool("backup", entry, str(tmp_path)).code == 0
+    assert any(b"imported" in path.read_bytes() for path in tmp_path.glob("*.rdb"))
+    assert sum(each["keys"] for each in read_json(entry)["nodes"] if each["role"] == "master") == 2
 
 
 # Reports.
