@@ -30,6 +30,10 @@ if TYPE_CHECKING:
 # The normal interval between slot map refreshes, and the minimum unless a request is waiting.
 REFRESH_INTERVAL_SECONDS: Final = 5.0
 MIN_REFRESH_INTERVAL_SECONDS: Final = 0.05
+# After a quiet time, this many refreshes may follow at a shorter interval. They cover a failover.
+BURST_REFRESHES: Final = 25
+BURST_INTERVAL_SECONDS: Final = 0.01
+QUIET_SECONDS: Final = 0.25
 AUTH_CHECK_INTERVAL_SECONDS: Final = (
     1.0  # minimum interval between checks whether the nodes require a password
 )
@@ -112,6 +116,7 @@ class Discovery:
     async def run(self) -> None:
         """Refresh the slot map periodically and on demand."""
         dispatcher = self._dispatcher
+        burst = 0  # the refreshes since the last quiet time
         try:
             while True:
                 self._refresh_requested = trio.Event()
@@ -121,9 +126,12 @@ class Discovery:
                 ended = trio.current_time()
                 with trio.move_on_after(REFRESH_INTERVAL_SECONDS):
                     await self._refresh_requested.wait()
+                burst = 0 if trio.current_time() - ended > QUIET_SECONDS else burst + 1
                 if not dispatcher.refresh_waiters:
                     self._refresh_requested = trio.Event()
-                    await self._pause(ended + MIN_REFRESH_INTERVAL_SECONDS)
+                    is_burst = burst < BURST_REFRESHES
+                    interval = BURST_INTERVAL_SECONDS if is_burst else MIN_REFRESH_INTERVAL_SECONDS
+                    await self._pause(ended + interval)
         finally:
             for probe in self._probes.values():
                 probe.close()
