@@ -30,6 +30,12 @@ CHUNK_OVERHEAD_BYTES: Final = 128
 
 TAKEOVER: Final = b"TAKEOVER\n"
 
+# The first element of a reply to FETCH.
+FOUND: Final = b"found"
+UNKNOWN: Final = b"unknown"  # the shard has forgotten the stream
+ELSEWHERE: Final = b"elsewhere"  # the stream went to another shard
+LATER: Final = b"later"  # the node cannot speak for its shard now
+
 
 def encode_begin(epoch: bytes, serial: int = 0, horizon: int = 0) -> bytes:
     return b"BEGIN %b %d %d\n" % (epoch, serial, horizon)

@@ -11,7 +11,11 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine.completions import (
+    ELSEWHERE,
+    FOUND,
+    LATER,
     TAKEOVER,
+    UNKNOWN,
     CompletionTable,
     encode_add,
     encode_begin,
@@ -35,12 +39,6 @@ if TYPE_CHECKING:
 COMPLETIONS: Final = b"sentrio-completions"
 RETENTION_NS: Final = 600_000_000_000  # of a closed stream
 MAX_DROPS_PER_TICK: Final = 1000
-
-# The first element of a reply to FETCH.
-FOUND: Final = b"found"
-UNKNOWN: Final = b"unknown"  # the shard has forgotten the stream
-ELSEWHERE: Final = b"elsewhere"  # the stream went to another shard
-LATER: Final = b"later"  # this node cannot speak for its shard now
 
 
 class CompletionLog(Component):
@@ -92,11 +90,9 @@ class CompletionLog(Component):
         self.table.apply(entry)
         self.engine.propagation.log_entry(COMPLETIONS, entry)
 
-    def _make_entry(self, stream: RecordedStream) -> list[bytes] | None:
+    def _make_entry(self, stream: RecordedStream) -> list[bytes]:
         last = stream.last_index
         records = stream.take_records()
-        if not records:
-            return None
         self._acknowledged.pop(stream, None)
         self.table.add(stream.name, stream.floor, last, records)
         return encode_entry(COMPLETIONS, encode_add(stream.name, stream.floor, last, records))

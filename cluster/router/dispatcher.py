@@ -513,7 +513,7 @@ class Dispatcher:
                 not self.record_failure(request)
                 and request.connection_losses >= MAX_CONNECTION_LOSSES
             ):
-                request.answer(CONNECTION_KEEPS_CLOSING)
+                request.answer(UNCERTAIN if may_write(table, request) else CONNECTION_KEEPS_CLOSING)
             else:
                 request.connection_losses += 1
                 self.delay(pool, request, UNBOUND, is_outage)

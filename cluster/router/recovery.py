@@ -11,7 +11,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.mode.completion_log import ELSEWHERE, FOUND, UNKNOWN
+from sentrio.cluster.machine.completions import ELSEWHERE, FOUND, UNKNOWN
 from sentrio.cluster.router.dispatcher import (
     CONNECTION_KEEPS_CLOSING,
     MAX_CONNECTION_LOSSES,

@@ -140,14 +140,14 @@ class Recorder:
     Calls of :meth:`begin` and :meth:`end` nest: a write may serve another stream's blocked request.
     The outermost :meth:`end` releases the log.
 
-    - ``make_entry``: returns the request that logs a stream's new records, or None.
+    - ``make_entry``: returns the request that logs a stream's new records and its floor.
     - ``joins_requests``: consecutive requests may share an entry.
     """
 
     __slots__ = ("make_entry", "joins_requests", "_log", "_depth", "_writers", "_is_due", "_joins")
 
     def __init__(self, log: CommandLog) -> None:
-        self.make_entry: Callable[[RecordedStream], list[bytes] | None] | None = None
+        self.make_entry: Callable[[RecordedStream], list[bytes]] | None = None
         self.joins_requests = True
         self._log = log
         self._depth = 0
@@ -185,9 +185,7 @@ class Recorder:
             make_entry = self.make_entry
             if make_entry is not None and (log.held or self._is_due):
                 for stream in self._writers:
-                    entry = make_entry(stream)
-                    if entry is not None:
-                        log.held.append((stream.session.db.index, entry))
+                    log.held.append((stream.session.db.index, make_entry(stream)))
             self._writers = []
             self._is_due = False
         if log.held:
