@@ -11,8 +11,11 @@ from redis import Redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
+from sentrio.cluster.machine.slots import key_slot
 from sentrio.testing import Cluster, scale_timeout, wait_until
 from tests.background import Background
+from tests.conftest import require_newest, require_oracle, require_valkey
+from tests.servers import node_command, sentinel_command
 from tests.suites import long
 
 KEYS: Final = [f"key{number}" for number in range(8)]  # in both shards
@@ -115,3 +118,29 @@ def test_plain_clients_get_every_reply_while_masters_are_killed(kills: int) -> N
         assert int(router.info("router")["router_recoveries"]) > 0
         assert router.call("WAIT", 1, 0) == 1
         assert "Unexpected" not in "".join(each.log for each in (router, *cluster.nodes))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("find_command", [require_oracle, require_newest, require_valkey])
+def test_real_replicas_execute_records_and_transactions_over_several_slots(
+    find_command: Callable[[], list[str]],
+) -> None:
+    """The replica first loads a snapshot with records, and then follows the log."""
+    with Cluster.of(
+        [node_command(), node_command(), find_command()], sync_replication=True
+    ) as cluster:
+        cluster.form(1, {1: 0, 2: 0}).monitor([sentinel_command()])
+        replica = cluster[2]
+        with cluster.router.client() as client:
+            for number in (1, 2):
+                pipeline(client, number)
+                if number == 1:
+                    replica.kill()
+                    replica.start()
+                    replica.wait_until_synchronized()
+            assert cluster[0].call("WAIT", 2, 0) == 2
+        with replica.client(single_connection_client=True) as reader:
+            reader.execute_command("READONLY")
+            for key in (f"pipe:{each}" for each in KEYS):
+                assert reader.get(key) == b"2"
+                assert replica.call("CLUSTER", "COUNTKEYSINSLOT", key_slot(key.encode())) == 1

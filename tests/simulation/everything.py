@@ -35,7 +35,12 @@ from tests.simulation.timeline import Timeline
 from tests.simulation.trace import Trace
 from tests.workload.platform import Broken, Contents, Program, compare_data
 from tests.workload.rounds import Workload, draw_deployment
-from tests.workload.sync_rounds import FailoverWorkload, SyncWorkload, draw_sync_deployment
+from tests.workload.sync_rounds import (
+    FailoverWorkload,
+    KillWorkload,
+    SyncWorkload,
+    draw_sync_deployment,
+)
 
 CLIENTS_HOST: Final = "10.0.9.1"
 CALL_SECONDS: Final = 0.002
@@ -206,6 +211,11 @@ def run_failovers(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]
     return run_workload(
         seed, echo, lambda on: FailoverWorkload(draw_sync_deployment(on, seed, 0.15))
     )
+
+
+def run_kills(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
+    """Kill masters under clients of the router, which must get no error."""
+    return run_workload(seed, echo, lambda on: KillWorkload(on, seed))
 
 
 def run_workload(

@@ -127,7 +127,7 @@ def test_a_pipeline_is_executed_once(loss: Callable[[Scene], None]) -> None:
 
 @pytest.mark.long
 def test_a_shard_that_logs_no_records_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(CompletionLog, "_make_entry", lambda self, stream: None)
+    monkeypatch.setattr(CompletionLog, "_make_entry", lambda self, stream: [b"ECHO", b""])
     with pytest.raises(AssertionError, match="executed twice"):
         play(lambda scene, client: check_mixed(scene, client, scene.lose_replies))
 
@@ -251,6 +251,30 @@ def test_watched_transactions_return_their_reply_or_null() -> None:
     play(scenario)
 
 
+@pytest.mark.long
+def test_a_connection_breaks_after_synchronous_replication_was_off() -> None:
+    """The router's connections outlive both switches, and must be recorded again."""
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        async def reset() -> None:
+            await trio.sleep(0.2)
+            scene.simulation.reset(scene.master.host, scene.router.host)
+
+        for count, value in enumerate(("no", "yes"), 1):
+            for node in scene.cluster.first[:: 1 if value == "no" else -1]:
+                await scene.cluster.order(node, "CONFIG", "SET", "sync-replication", value)
+            await trio.sleep(1)
+            assert await client.call("INCR", KEY) == count
+        await scene.cluster.settle()
+        scene.lose_replies()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(reset)
+            assert await client.pipeline([("INCR", KEY), ("SET", KEY, 0, "NX")]) == [3, None]
+        assert await client.call("GET", KEY) == b"3"
+
+    play(scenario)
+
+
 def test_the_table_stays_small(monkeypatch: pytest.MonkeyPatch) -> None:
     """Unpipelined reads are not logged, acknowledged records freed, and closed streams dropped."""
     monkeypatch.setattr(completion_log, "RETENTION_NS", 500_000_000)
@@ -279,8 +303,11 @@ def test_the_command_needs_a_login_but_no_rights_and_ends_the_stream() -> None:
             await first.call("ACL", "SETUSER", "counter", "on", ">secret", "~*", "+incr")
             await second.call("PING")
             await first.call("CONFIG", "SET", "requirepass", "other")
-            with scene.connect(scene.master) as stranger, pytest.raises(ErrorReply, match="NOAUTH"):
-                await stranger.call(*words, "OPEN")
+            with (
+                scene.connect(scene.master) as anonymous,
+                pytest.raises(ErrorReply, match="NOAUTH"),
+            ):
+                await anonymous.call(*words, "OPEN")
             for each in (first, second):
                 await each.call("AUTH", "counter", "secret")
             stream = await first.call("CLUSTER", "COMPLETIONS", "OPEN")

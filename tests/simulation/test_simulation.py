@@ -14,6 +14,7 @@ from functools import partial
 import pytest
 
 from sentrio.cluster.machine.slot_moves import SlotMove, SlotMoves
+from sentrio.cluster.router.recovery import Recovery
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.session import Session
 from sentrio.node.persistence.aof import ON
@@ -52,6 +53,7 @@ SEEDS = {
     "everything-sync": 1,
     "failovers": 1,
     "guarded": 2,
+    "kills": 1,
     "moves": 1,
     "replication": 12,
     "sentinel": 2,
@@ -82,7 +84,7 @@ def simulate(*runs: list[str]) -> list[str]:
 
 
 @pytest.mark.timeout(scale_timeout(900))
-@pytest.mark.parametrize("world", [long(w) if w == "failovers" else w for w in WORLDS])
+@pytest.mark.parametrize("world", [long(w) if w in ("failovers", "kills") else w for w in WORLDS])
 def test_nothing_breaks(world: str) -> None:
     """The first seed runs twice, and must give the same trace each time."""
     common = ["--world", world, "--first", str(FIRST_SEEDS.get(world, 1)), "--trace", "--seeds"]
@@ -183,6 +185,15 @@ def test_a_lie_is_found(
     monkeypatch.setattr(part, method, lie)
     with pytest.raises(Broken):
         run_until_broken(world)
+
+
+@pytest.mark.long
+def test_the_workload_finds_a_router_that_resends_every_write(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(Recovery, "_find_reply", lambda *_: None)
+    with pytest.raises(Broken, match=r"twice|both get"):
+        run_until_broken("kills")
 
 
 def repeat_fault(name: str) -> None:

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Final, TextIO
 
 from tests.simulation.cluster import ClusterWorld
-from tests.simulation.everything import run_everything, run_failovers, run_synchronous
+from tests.simulation.everything import run_everything, run_failovers, run_kills, run_synchronous
 from tests.simulation.guarded import GuardedWorld
 from tests.simulation.in_sync.world import SyncWorld
 from tests.simulation.moves import MovesWorld
@@ -27,6 +27,7 @@ WORLDS: Final[dict[str, World]] = {
     "everything-sync": run_synchronous,
     "failovers": run_failovers,
     "guarded": GuardedWorld.run_seed,
+    "kills": run_kills,
     "moves": MovesWorld.run_seed,
     "replication": run_replication,
     "sentinel": SentinelWorld.run_seed,

@@ -58,6 +58,7 @@ REFUSALS: Final = (
     *("NOREPLICAS ", "NOSYNCREPLICAS ", "EXECABORT "),
     "ERR The node refused the command for a moment",
 )
+NOT_REPLICATED: Final = "UNCONFIRMED The request was executed"
 # Errors that leave it open: the router's, and those of a master that learns during a script that it
 # has been deposed, or that a replica has more data.
 UNKNOWN_OUTCOME_ERRORS: Final = (
@@ -444,7 +445,7 @@ def _conclude(write: Write, reply: Reply) -> None:
         write.outcome, write.length = Outcome.ACKNOWLEDGED, reply
     elif isinstance(reply, bytes) and write.journal.endswith(STREAM):
         write.outcome = Outcome.ACKNOWLEDGED
-    elif isinstance(reply, ErrorReply) and reply.code == "UNCONFIRMED":
+    elif isinstance(reply, ErrorReply) and reply.text.startswith(NOT_REPLICATED):
         write.outcome = Outcome.UNCONFIRMED
     elif reply is None or (isinstance(reply, ErrorReply) and reply.text.startswith(REFUSALS)):
         write.outcome = Outcome.REFUSED

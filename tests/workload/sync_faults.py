@@ -35,6 +35,7 @@ MAX_FAILOVER_TIMEOUTS: Final = 3
 """For how many of the platform's timeouts a series attacks a master that is not replaced."""
 MAX_SHARD_SIZE: Final = 4
 INTERRUPTED_MOVES: Final = 4
+KILLS: Final = 10
 
 Repair = Callable[[], object]
 Attack = Callable[[Round], Awaitable[Repair]]
@@ -154,6 +155,29 @@ async def _run_series(quick_count: int, round: Round) -> None:
     for attack in attacks:
         await trio.sleep(round.draw.uniform(0.5, 2) * POLL_SECONDS)
         await _replace_master(attack, round.aim_at(await _wait_for_master(round, round.shard)))
+
+
+async def kill_masters(round: Round) -> None:
+    """Kill one master after another."""
+    for _ in range(KILLS):
+        await trio.sleep(round.draw.uniform(0.5, 2) * POLL_SECONDS)
+        master = await _wait_for_master(round, round.shard)
+        await _replace_master(_crash_with_writes_in_flight, round.aim_at(master))
+
+
+async def _crash_with_writes_in_flight(round: Round) -> Repair:
+    """Let unanswered writes pile up, and kill the master before or after its replicas get them."""
+    replicas = _list_others(round)
+    for replica in replicas:
+        replica.freeze(True)
+    await trio.sleep(POLL_SECONDS)
+    round.victim.freeze(True)
+    for replica in replicas:
+        replica.freeze(False)
+    await round.wait(0, 0.02, 0.02)
+    repair = await _crash(round)
+    round.victim.freeze(False)
+    return repair
 
 
 async def _interrupt_moves(round: Round) -> None:

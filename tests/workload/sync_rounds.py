@@ -17,17 +17,18 @@ import trio
 
 from tests.workload.clients import DONE, JOURNAL, LIBRARY, QUEUE, STREAM, Client
 from tests.workload.deployment import TAGS, Shard
-from tests.workload.faults import Round
+from tests.workload.faults import Fault, Round
 from tests.workload.observations import Observations
 from tests.workload.platform import Broken, Platform
 from tests.workload.rounds import Workload
 from tests.workload.sync_clients import GROUP, SyncClient
 from tests.workload.sync_deployment import SyncCluster, SyncDeployment, SyncMonitored
-from tests.workload.sync_faults import FAULTS, MAY_LEAVE_UNCONFIRMED, draw_faults
+from tests.workload.sync_faults import FAULTS, MAY_LEAVE_UNCONFIRMED, draw_faults, kill_masters
 
 READ_INTERVAL_SECONDS: Final = 0.06  # the mean
 PERSISTENCE: Final = ("always", "always", "everysec", "everysec", "everysec", "snapshots", "none")
 MAX_PENDING: Final = 1_000_000
+MAX_DELAY_TIMEOUTS: Final = 10.0  # how long a client waits that is to get every reply
 
 
 def draw_sync_deployment(
@@ -163,3 +164,27 @@ class FailoverWorkload(SyncWorkload):
     """One run in which masters are replaced all the time."""
 
     themes = ("long series",)
+
+
+class KillWorkload(SyncWorkload):
+    """One run in which masters are killed, and all clients use the router. None may notice."""
+
+    faults: ClassVar[dict[str, Fault]] = {"kill masters": kill_masters}
+    think_seconds = 0.02
+
+    def __init__(self, platform: Platform, seed: int) -> None:
+        draw = random.Random(seed)
+        deployment = SyncCluster(platform, draw, draw.choice(("always", "everysec")))
+        deployment.is_switched_on = True
+        deployment.min_sync_replicas = 0
+        super().__init__(deployment)
+
+    def _draw_plan(self) -> list[list[str]]:
+        return [list(self.faults)]
+
+    def _make_client(self, name: str, is_routed: bool, timeouts: float) -> SyncClient:
+        return super()._make_client(name, is_routed or name.startswith("c"), MAX_DELAY_TIMEOUTS)
+
+    async def _review(self, round: Round) -> None:
+        self._ledger.check_no_errors(round.began_at)
+        await super()._review(round)
