@@ -131,7 +131,8 @@ FAILOVER_METHOD = (
     "to each master, at up to 400 writes/s. After the kill it tries again every 5 ms: outside a "
     "cluster at the address that a sentinel names, and otherwise at the shard's nodes. Times are "
     "from just before the signal to the first acknowledged write, on all shards that were hit. A "
-    "cluster that has not recovered after 20 s counts as down for good."
+    "cluster that has not recovered after 20 s counts as down for good. Last, a plain client "
+    "sends INCR through our router, in front of each cluster, and never sends a request again."
 )
 
 SCRIPT_METHOD = (

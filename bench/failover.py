@@ -17,14 +17,18 @@ from bench.duel import Duel
 from bench.load import Commands
 from bench.sentinel import SENTINELS, Writer
 from bench.shards import TIMEOUT, Pair
-from sentrio.testing import Cluster, Sentinels, ServerProcess
+from sentrio.testing import Cluster, RouterProcess, Sentinels, ServerProcess, wait_until
 from sentrio.testing.outages import kill_all
+from tests.background import Background
+from tests.wire import Client
 
 DOWN_AFTER_MS: Final = 5_000  # also the cluster's node timeout
 FAILOVER_TIMEOUT_MS: Final = 10_000
 WARM_UP_SECONDS: Final = 0.5  # of writes before each kill
 MAX_OUTAGE_SECONDS: Final = 4 * DOWN_AFTER_MS / 1000  # then a cluster counts as down for good
 MAX_MEDIAN_MS: Final = 250
+MAX_ROUTED_WAIT_MS: Final = 400
+REQUEST_INTERVAL_SECONDS: Final = 0.001
 MIN_SPEEDUP: Final = 10
 DIRECTIVES: Final = ("--appendonly", "yes", "--repl-diskless-sync-delay", "0")
 
@@ -53,6 +57,35 @@ class Outages:
         return True
 
 
+class Incrementer(Background):
+    """A client that knows nothing of clusters, increments one key, and never sends twice."""
+
+    def __init__(self, router: RouterProcess, key: bytes) -> None:
+        super().__init__()
+        self.max_wait_seconds = 0.0
+        self.failures = 0  # replies that are not the next number
+        self._router = router
+        self._key = key
+        self._count = 0  # of successful requests
+
+    def run(self) -> None:
+        with Client(self._router, timeout=TIMEOUT) as client:
+            last = client("INCR", self._key)
+            while not self.stopping.wait(REQUEST_INTERVAL_SECONDS):
+                began = time.monotonic()
+                reply = client("INCR", self._key)
+                self.max_wait_seconds = max(self.max_wait_seconds, time.monotonic() - began)
+                is_number = isinstance(reply, int)
+                self.failures += not is_number or (isinstance(last, int) and reply != last + 1)
+                self._count += is_number
+                last = reply
+
+    def await_replies(self) -> None:
+        """Wait until a request that is sent from now on has succeeded."""
+        goal = self._count + 2
+        wait_until(lambda: self._count >= goal or self.has_failed, "a new master", TIMEOUT)
+
+
 def examine_failovers(
     servers: Commands, sentinel: list[str], times: int, progress: Callable[[str], None]
 ) -> list[Duel]:
@@ -62,7 +95,34 @@ def examine_failovers(
     for count, what in ((1, "a master of a cluster"), (2, "two of a cluster's three masters")):
         progress(f"failovers: {what}")
         duels += _compare(what, *_kill_in_clusters(servers, sentinel, times, count))
-    return duels
+    progress("failovers: behind a router")
+    return duels + compare_behind_routers(servers, sentinel, times)
+
+
+def compare_behind_routers(servers: Commands, sentinel: list[str], times: int) -> list[Duel]:
+    """Return what a plain client notices of killed masters, with our router before each cluster."""
+    ours = _kill_behind_router(servers[0], sentinel, times)
+    theirs = _kill_behind_router(servers[1], None, times)
+    name = f"longest wait of a plain client behind a router, in {times} kills"
+    waits = 1000 * ours.max_wait_seconds, 1000 * theirs.max_wait_seconds
+    return [
+        Duel(name, "ms", *waits, MAX_ROUTED_WAIT_MS, absolute=True),
+        Duel("its errors and wrong replies", "", ours.failures, theirs.failures, 0, absolute=True),
+    ]
+
+
+def _kill_behind_router(command: list[str], sentinel: list[str] | None, times: int) -> Incrementer:
+    with ExitStack() as stack:
+        pair = _start_cluster(stack, command, sentinel)[0]
+        router = stack.enter_context(RouterProcess([pair.master, pair.replica]))
+        client = stack.enter_context(Incrementer(router, pair.key))
+        for _ in range(times):
+            time.sleep(WARM_UP_SECONDS)
+            kill_all([pair.master])
+            client.await_replies()
+            pair.swap()
+            pair.await_recovery()
+    return client
 
 
 def _compare(what: str, ours: Outages, theirs: Outages) -> list[Duel]:
