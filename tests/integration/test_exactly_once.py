@@ -96,6 +96,7 @@ def wait_for_rounds(clients: list[PlainClient]) -> None:
     )
 
 
+@pytest.mark.timeout(scale_timeout(1200))
 @pytest.mark.parametrize("kills", [2, long(100)])
 def test_plain_clients_get_every_reply_while_masters_are_killed(kills: int) -> None:
     draws = random.Random(kills)
