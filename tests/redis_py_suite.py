@@ -30,7 +30,10 @@ MODULES: Final = (
 SELECTION: Final = "not (onlycluster or redismod or ssl or replica or cp_integration)"
 DIRECTIVES: Final = ("--enable-debug-command", "yes")
 # By test: why it cannot pass through a router.
-EXPECTED: Final[dict[str, str]] = {}
+EXPECTED: Final[dict[str, str]] = {
+    "test_replicaof": "REPLICAOF concerns one node",
+    "test_xgroup_setid": "the nodes limit ENTRIESREAD to the entries added, as newer Redis does",
+}
 
 
 def download(folder: Path) -> Path:

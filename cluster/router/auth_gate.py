@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING
 from sentrio.cluster.router.guard import Client
 from sentrio.node.acl.user import User
 from sentrio.node.acl.users import DEFAULT
+from sentrio.node.config.syntax import decode
+from sentrio.node.protocol.replies import ERROR
 
 if TYPE_CHECKING:
     from sentrio.cluster.router.dispatcher import Dispatcher
@@ -52,6 +54,25 @@ class AuthGate:
             return None
         is_default = config.raw_bytes("masteruser") in (b"", DEFAULT)
         return DEFAULT, (config.raw_bytes("masterauth") if is_default else b"") or password
+
+    def follow_password(self, argv: list[bytes], wire: bytes) -> bytes:
+        """Adopt the `requirepass` that CONFIG SET has given the nodes. Return the reply as it is."""
+        config = self._config
+        password = dict(zip(map(bytes.lower, argv[2::2]), argv[3::2], strict=False)).get(
+            b"requirepass"
+        )
+        if (
+            password is None
+            or wire[0] == ERROR
+            or config.raw_bytes("masteruser") not in (b"", DEFAULT)
+        ):
+            return wire
+        own, upstream = config.text("requirepass"), config.text("masterauth")
+        names = ["masterauth"] if upstream or not own else []
+        if own and upstream in ("", own):  # otherwise the router has a password of its own
+            names.append("requirepass")
+        config.set([(name, decode(password)) for name in names])
+        return wire
 
     def admit(self, session: Session, name: bytes) -> None:
         """Mark a client as authenticated after a node has accepted its credentials."""

@@ -13,11 +13,13 @@ Cursors are stateless, so they are valid at every router of the cluster.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.router.encoded import read_items, read_number, write_items
+from sentrio.cluster.router.encoded import read_items, read_number, read_text, write_items
 from sentrio.cluster.router.upstream import Callback, RequestGroup
 from sentrio.node.engine.options import scan_cursor
 from sentrio.node.protocol.replies import ERROR
@@ -32,6 +34,7 @@ SCANS: Final = frozenset((b"scan", b"hscan", b"sscan", b"zscan"))
 # A cursor is the node's cursor times this, plus a tag that is not 0. With the 32 bits of our nodes,
 # it fits the numbers of JavaScript.
 TAG_RANGE: Final = 1 << 20
+DEFAULT_COUNT: Final = 10
 
 
 class ScanStep:
@@ -50,6 +53,7 @@ class ScanStep:
         # Set if the reply ends a SCAN. Nodes never redirect SCAN, so refresh the slot map to detect
         # moved slots, then call `confirm`.
         self.needs_refresh = False
+        self.has_next_master = False  # the reply ends one master's part, and another follows
         self.argv = argv
         try:
             self._position, self._tag = divmod(scan_cursor(argv[at]), TAG_RANGE)
@@ -88,6 +92,7 @@ class ScanStep:
             if master_index == len(self._slots):
                 self.needs_refresh = not self._is_keyed
                 return wire
+            self.has_next_master = True
         return self._write(master_index, position, elements)
 
     def confirm(self, wire: bytes) -> bytes:
@@ -111,19 +116,40 @@ class Cursors:
 
     def scan(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Send one step of a scan to the node whose turn it is."""
-        dispatcher = self._dispatcher
         is_global = command.name == b"scan"
         if is_global and not self._guard.fence(client, command, argv, argv[1] == b"0"):
             return NO_REPLY
-        step = ScanStep(dispatcher, command, argv)
         batch, index = client.add()
+        self._send_step(client, command, argv, [], partial(batch.fulfill, index))
+        return NO_REPLY
+
+    def _send_step(
+        self,
+        client: Client,
+        command: Command,
+        argv: list[bytes],
+        keys: list[bytes],
+        reply: Callable[[bytes], None],
+    ) -> None:
+        """``keys`` are the encoded ones that earlier masters have returned for this request."""
+        dispatcher = self._dispatcher
+        step = ScanStep(dispatcher, command, argv)
 
         def take(wire: bytes) -> None:
             wire = step.rewrite_reply(wire)
+            if wire[0] != ERROR and (keys or step.has_next_master):
+                cursor, elements = read_items(wire)
+                found = keys + read_items(elements)
+                # As on one server, a single call returns all keys if they are fewer than COUNT.
+                if step.has_next_master and len(found) < _find_count(argv):
+                    following = [argv[0], read_text(cursor), *argv[2:]]
+                    self._send_step(client, command, following, found, reply)
+                    return
+                wire = write_items([cursor, write_items(found)])
             if step.needs_refresh:
-                dispatcher.refresh(lambda: batch.fulfill(index, step.confirm(wire)))
+                dispatcher.refresh(lambda: reply(step.confirm(wire)))
             else:
-                batch.fulfill(index, wire)
+                reply(wire)
 
         request = dispatcher.make(step.argv, step.slot, True, client)
         if client.caching_request:
@@ -131,4 +157,9 @@ class Cursors:
             client.caching_request = []
         request.receiver = Callback(take)
         dispatcher.send(client.pool, request)
-        return NO_REPLY
+
+
+def _find_count(argv: list[bytes]) -> int:
+    """Return the COUNT of a valid SCAN."""
+    options = dict(zip(map(bytes.lower, argv[2::2]), argv[3::2], strict=False))
+    return int(options.get(b"count", DEFAULT_COUNT))

@@ -109,6 +109,8 @@ class Router(Component):
         self.splitting = Splitting(self.guard)
         self.broadcasting = Broadcasting(self.guard, self._peers, self._start)
         self.broadcasting.reply_filters[b"config|resetstat"] = self._reset_statistics
+        if auth_gate is not None:
+            self.broadcasting.reply_filters[b"config|set"] = auth_gate.follow_password
         add_keyless_handlers(self.guard, self.broadcasting)
         self.logins = Logins(self.guard, auth_gate)
         self.transactions = TransactionRouter(self.guard, self.splitting, self.broadcasting)

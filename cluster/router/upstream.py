@@ -319,10 +319,9 @@ class Identity:
     def handshake_requests(self, process: ServerInstance) -> list[list[bytes]]:
         """Return the requests that begin a connection."""
         requests: list[list[bytes]] = []
-        if self.user:
-            requests.append([b"AUTH", self.user, self.password])
-        elif self.password:
-            requests.append([b"AUTH", self.password])
+        if self.user or self.password:
+            # With the name, AUTH still succeeds after the nodes' password has been removed.
+            requests.append([b"AUTH", self.user or b"default", self.password])
         requests.append(self.make_hello(process))
         if self.db:
             requests.append([b"SELECT", b"%d" % self.db])

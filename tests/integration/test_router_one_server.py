@@ -205,6 +205,20 @@ def test_denials_at_all_masters_are_one_entry(cluster: Cluster, client: Client) 
         assert reader.read_rest() == b""
 
 
+def test_one_scan_returns_a_few_keys_of_all_masters(client: Client) -> None:
+    for key in KEYS:
+        assert client("SET", key, 1) == OK
+    assert client("SCAN", 0) == [b"0", [key.encode() for key in KEYS]]
+    assert client("SCAN", 0, "MATCH", "a") == [b"0", [b"a"]]
+
+
+def test_an_error_code_keeps_its_bytes(client: Client) -> None:
+    assert get_error(client("EVAL", b"return redis.error_reply('\xffBAD x')", 0)) == b"\xffBAD x"
+    text: Any = client("INFO", "errorstats")
+    assert b"errorstat_\xffBAD:count=1" in text
+    assert client("CONFIG", "RESETSTAT") == OK
+
+
 # Clients.
 
 
@@ -373,6 +387,21 @@ def pair() -> Iterator[Cluster]:
     """A master and its replica, for one test."""
     with make_cluster([OURS] * 2) as group:
         yield group.form(1, {1: 0})
+
+
+def test_a_password_that_is_set_through_the_router(cluster: Cluster) -> None:
+    with RouterProcess(cluster.nodes) as router, Client(router) as admin:
+        assert admin("CONFIG", "SET", "requirepass", "new") == OK
+        try:
+            with Client(cluster[0]) as direct:
+                assert direct("AUTH", "new") == OK
+                direct("CLIENT", "KILL", "TYPE", "normal")  # the router must log in again
+            assert admin("AUTH", "new") == OK
+            assert admin("STRLEN", "{b}none") == 0
+        finally:
+            assert admin("CONFIG", "SET", "requirepass", "") == OK
+        assert isinstance(admin("HELLO", 3), Map)  # needs new connections
+        assert admin("STRLEN", "{b}none") == 0
 
 
 def test_settings_reach_nodes_that_were_down_or_join(pair: Cluster) -> None:

@@ -357,7 +357,7 @@ class CoreStats:
     def collect_errors(self) -> Fields:
         counts = self._engine.statistics.error_counts
         return [
-            (f"errorstat_{_safe(code.decode('latin-1'))}", f"count={count}")
+            (f"errorstat_{_safe(code.decode(errors='surrogateescape'))}", f"count={count}")
             for code, count in sorted(counts.items())
         ]
 
