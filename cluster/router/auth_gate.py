@@ -56,7 +56,7 @@ class AuthGate:
         return DEFAULT, (config.raw_bytes("masterauth") if is_default else b"") or password
 
     def follow_password(self, argv: list[bytes], wire: bytes) -> bytes:
-        """Adopt the `requirepass` that CONFIG SET has given the nodes. Return the reply as it is."""
+        """Adopt the `requirepass` that CONFIG SET has given the nodes. Return ``wire``."""
         config = self._config
         password = dict(zip(map(bytes.lower, argv[2::2]), argv[3::2], strict=False)).get(
             b"requirepass"

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
-from sentrio.cluster.mode.sharing.settings import CONFIRMED
+from sentrio.cluster.mode.sharing.settings import CONFIRMED, runs_at_one_node
 from sentrio.cluster.router import reports
 from sentrio.cluster.router.dispatcher import SKIPPED, UNCERTAIN
 from sentrio.cluster.router.guard import NO_SLOT, Client, RouterGuard
@@ -124,7 +124,7 @@ class Broadcasting:
         is_urgent = command.name in URGENT
         if not self._guard.fence(client, command, argv, not is_urgent):
             return NO_REPLY
-        if command.name in CONFIRMED:
+        if runs_at_one_node(command, argv):
             wait = self._guard.block(client, command, argv)
             self._start(partial(self._identify_and_send, client, wait))
         else:
@@ -167,7 +167,7 @@ class Broadcasting:
 
         tips = command.spec.tips
         slotless_nodes = dispatcher.slotless_nodes if _concerns_all_nodes(command, argv) else []
-        if command.name in CONFIRMED and any(self._is_ours(slot) for slot, _ in parts):
+        if runs_at_one_node(command, argv) and any(self._is_ours(slot) for slot, _ in parts):
             slotless_nodes = [node for node in slotless_nodes if not node.is_sentrio]
         collector = ReplyCollector(client, len(parts) + len(slotless_nodes), merge, end)
         collector.one_success_suffices = (
@@ -239,7 +239,7 @@ class Broadcasting:
                 if target.is_failed:
                     self._warn(command, target)
             masters = alive
-        if command.name in CONFIRMED:
+        if runs_at_one_node(command, argv):
             ours = [slot for slot, target in masters if target.is_sentrio]
             ours.sort(key=lambda slot: self._dispatcher.find_live_slot(slot) != slot)
             masters = [(slot, target) for slot, target in masters if slot not in ours[1:]]

@@ -46,7 +46,8 @@ def read_fields(fields: Fields) -> Iterator[Sample]:
             yield from _read_command(field[len("cmdstat_") :], _pairs(str(value)))
         elif field.startswith("errorstat_"):
             count = float(_pairs(str(value))["count"])
-            yield Sample("errors_total", count, {"err": field[len("errorstat_") :]})
+            code = field.removeprefix("errorstat_").encode(errors="surrogateescape")
+            yield Sample("errors_total", count, {"err": code.decode(errors="backslashreplace")})
         elif field.startswith("latency_percentiles_usec_"):
             command = field[len("latency_percentiles_usec_") :]
             for word, share in _pairs(str(value)).items():

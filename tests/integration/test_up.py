@@ -480,7 +480,8 @@ def test_it_has_a_port_for_clients_without_cluster_support(command: str, tmp_pat
             pairs = [word for n in range(20) for word in (f"key:{n}", str(n))]
             assert subprocess.check_output([*words, "MSET", *pairs]) == b"OK\n"
             assert subprocess.check_output([*words, "DBSIZE"]) == b"20\n"
-            assert subprocess.check_output([*words, "SELECT", "15"]) == b"OK\n"
+            selected = subprocess.check_output([*words, "SELECT", "15"])
+            assert b"cluster-databases" in selected if command else selected == b"OK\n"
             psutil.Process(router["process_id"]).kill()
             running.wait_for("--start")
             started = sentrio("up", "--dir", str(folder), "--start", str(router["port"]))

@@ -33,8 +33,8 @@ class Baseline:
         self._server = server
         self._salt = salt
         self._path = server.config.path("cluster-config-file") + SUFFIX
-        # The values at the start, and those that were last written to files. A command line takes
-        # precedence over a rewritten file, so the next start may have either.
+        # The values at the start, and those that were last written to files. A command line
+        # overrides a rewritten file, so the next start may have either.
         self._started = self._read_values(DIRECTIVE) | self._read_values(USER)
         self._saved = dict(self._started)
         self._edits: dict[Key, int] = {}  # by recorded setting: the version of its last edit, or 0

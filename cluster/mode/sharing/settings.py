@@ -7,7 +7,7 @@ lost like the unsaved settings of one server.
 
 ACL SETUSER is relative to the user's current rules, so it must run once. The router sends it to one
 node, which publishes the resulting user, and replies when the others have acknowledged that. The
-same holds for ACL DELUSER and SCRIPT FLUSH.
+same holds for ACL DELUSER, SCRIPT FLUSH and a new `requirepass`.
 """
 
 from __future__ import annotations
@@ -68,6 +68,15 @@ KIND_NAMES: Final = {
     LOADED_SCRIPT: b"script",
     EVAL_SCRIPT: b"script",
 }
+
+
+def runs_at_one_node(command: Command, argv: list[bytes]) -> bool:
+    """Return whether a router sends a request to only one of our nodes, which passes it on."""
+    if command.name != b"config|set":
+        return command.name in CONFIRMED
+    # A new password may reach a node before the router's request does, which it would lock out.
+    names = [decode(name).lower() for name in argv[2::2]]
+    return "requirepass" in names and not any(name.startswith(NODE_DIRECTIVES) for name in names)
 
 
 class SharedSettings(Component):
@@ -158,7 +167,7 @@ class SharedSettings(Component):
                 self._note_applied(entry)
         if not entries or not _is_from_router(ctx):
             return reply
-        is_confirmed = command.name in CONFIRMED and not (ctx.deny_blocking or ctx.in_exec)
+        is_confirmed = runs_at_one_node(command, argv) and not (ctx.deny_blocking or ctx.in_exec)
         peers = self._exchange.publish(entries, is_confirmed)
         for entry in entries:
             self._remember(entry)
