@@ -481,7 +481,8 @@ def test_it_has_a_port_for_clients_without_cluster_support(command: str, tmp_pat
             assert subprocess.check_output([*words, "MSET", *pairs]) == b"OK\n"
             assert subprocess.check_output([*words, "DBSIZE"]) == b"20\n"
             selected = subprocess.check_output([*words, "SELECT", "15"])
-            assert b"cluster-databases" in selected if command else selected == b"OK\n"
+            is_ours = command == " ".join(node_command())
+            assert selected.startswith(b"OK" if is_ours else b"ERR SELECT is not allowed")
             psutil.Process(router["process_id"]).kill()
             running.wait_for("--start")
             started = sentrio("up", "--dir", str(folder), "--start", str(router["port"]))
