@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from difflib import get_close_matches
-from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -110,10 +108,8 @@ def can_replicate_synchronously(plan: ClusterPlan) -> bool:
 
     Without such a file, a master would refuse writes after each failover.
     """
-    command = [Path(word).name for word in shlex.split(plan.node_command)]
-    is_sentrio = not command or ("sentrio", "node") in pairwise(command)
     has_aof = find_directive(plan.directives, "appendonly").lower() != "no"
-    return plan.sentinels > 0 and is_sentrio and has_aof
+    return plan.sentinels > 0 and plan.has_sentrio_nodes and has_aof
 
 
 def check_directives(context: click.Context, words: Sequence[str], known: bool) -> None:

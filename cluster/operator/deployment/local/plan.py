@@ -6,6 +6,7 @@ import shlex
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
@@ -73,6 +74,12 @@ class ClusterPlan:
     def nodes(self) -> int:
         """The number of nodes."""
         return self.shards * (self.replicas + 1)
+
+    @property
+    def has_sentrio_nodes(self) -> bool:
+        """Whether the nodes are known to be Sentrio's."""
+        command = [Path(word).name for word in shlex.split(self.node_command)]
+        return not command or ("sentrio", "node") in pairwise(command)
 
     @property
     def addresses(self) -> list[Address]:
@@ -146,7 +153,7 @@ class ClusterPlan:
             *(TLS_ARGUMENTS if self.tls else ()),
             *("--cluster-enabled", "yes", "--cluster-node-timeout", str(NODE_TIMEOUT_MS)),
             # Another program may be Redis, which has no such directive.
-            *(() if self.node_command else ("--cluster-databases", str(DATABASES))),
+            *(("--cluster-databases", str(DATABASES)) if self.has_sentrio_nodes else ()),
             *("--cluster-replica-no-failover", "yes" if self.sentinels else "no"),
             # By default, a master waits for more replicas before it sends them its data.
             *("--appendonly", "yes", "--repl-diskless-sync-delay", "0"),
