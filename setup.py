@@ -33,16 +33,18 @@ CORE = [
     "sentrio/cluster/machine/message.py",
     "sentrio/cluster/machine/slots.py",
     "sentrio/cluster/machine/state.py",
+    "sentrio/cluster/machine/transactions/*.py",
     "sentrio/cluster/mode/commands/topology.py",
     "sentrio/cluster/mode/endpoints.py",
     "sentrio/cluster/mode/description.py",
     "sentrio/cluster/mode/routing.py",
     "sentrio/cluster/mode/slot_keys.py",
     "sentrio/cluster/mode/slot_stats.py",
+    "sentrio/cluster/mode/transactions/*.py",
+    "sentrio/cluster/router/cross_slot/*.py",
     "sentrio/cluster/router/dispatcher.py",
     "sentrio/cluster/router/guard.py",
     "sentrio/cluster/router/ordering.py",
-    "sentrio/cluster/router/scripting.py",
     "sentrio/cluster/router/upstream.py",
     "sentrio/node/acl/*.py",
     "sentrio/node/client/lines.py",
@@ -116,7 +118,7 @@ CORE = [
     "sentrio/node/types/*/*.py",
 ]
 # Exceptions from CORE. A component derives from an interpreted class.
-INTERPRETED = ["sentrio/node/types/*/component.py", "sentrio/node/types/*/registration.py"]
+INTERPRETED = ["sentrio/*/*/*/component.py", "sentrio/node/types/*/registration.py"]
 # The modules that a profile of a busy server shows. The compiler optimizes them for speed, and
 # hardly optimizes the others, which takes half the time.
 HOT = (

@@ -80,6 +80,7 @@ class NodeComponents(NamedTuple):
     access: AccessControl
     child: ForkChild
     debugging: Debugging
+    functions: Functions
     loading: Loading
     migration: Migration
     pause: Pause
@@ -202,6 +203,7 @@ def _make_components(
         access,
         child,
         debugging,
+        functions,
         loading,
         migration,
         pause,

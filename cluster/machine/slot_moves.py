@@ -251,6 +251,15 @@ class SlotMoves:
                 slots |= move.slots
         return slots
 
+    @property
+    def leaving(self) -> int:
+        """The slots, as bits, whose handover to another master is about to begin, or has begun."""
+        slots = 0
+        for move in self.all:
+            if move.is_export and move.state in (WAITING_TO_PAUSE, PAUSED, GRANTED):
+                slots |= move.slots
+        return slots
+
     def list_undecided(self) -> list[SlotMove]:
         """Return the granted exports about which the target's shard has to be asked."""
         now = self._machine.now

@@ -37,6 +37,7 @@ from sentrio.cluster.mode.saving import Saver
 from sentrio.cluster.mode.shard_log import ShardLog
 from sentrio.cluster.mode.slot_contents import SlotContents
 from sentrio.cluster.mode.slot_keys import HiddenSlots, SlotIndex
+from sentrio.cluster.mode.transactions.component import ShardTransactions
 from sentrio.node.client.address import Address
 from sentrio.node.config import ConfigFileError
 from sentrio.node.engine.component import Component
@@ -129,6 +130,7 @@ class ClusterMode(Component, ClusterDriver):
         self.shard_log = ShardLog(server, self, node)
         random = self.engine.keyspace.random
         self.machine = Machine(state, settings, self, self.migration, random, self.shard_log)
+        self.transactions = ShardTransactions(server, self, node)
         self.bus.serve(self.machine)
         self.saver = Saver(
             self.file, self.machine, self.bus, self._log, self.settle, server.hub.urgent

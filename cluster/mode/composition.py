@@ -13,6 +13,7 @@ from sentrio.cluster.mode.commands.slot_imports import SlotImportCommands
 from sentrio.cluster.mode.commands.slot_moves import SlotMoveCommands
 from sentrio.cluster.mode.commands.slot_stats import SlotStatsCommand
 from sentrio.cluster.mode.commands.slots import SlotCommands
+from sentrio.cluster.mode.commands.transactions import TransactionCommands
 from sentrio.cluster.mode.completion_log import CompletionLog
 from sentrio.cluster.mode.component import ClusterMode
 from sentrio.cluster.mode.held_messages import HeldMessages
@@ -76,6 +77,7 @@ def install_mode(
         cluster.shard_log,
         completions,
         messages,
+        cluster.transactions,
         SentKeys(cluster, node.migration),
         ClusterCommands(engine, cluster),
         queries,
@@ -87,5 +89,6 @@ def install_mode(
         SharedSettings(server, cluster, node),
         SettingsCommand(engine, cluster),
         RouterRegistry(engine, cluster),
+        TransactionCommands(engine, cluster),
         *extra,
     ]

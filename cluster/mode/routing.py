@@ -130,8 +130,12 @@ class Redirector:
         requests = [(queued.command, queued.argv) for queued in transaction.queue]
         flags = command.flags | transaction.flags
         refusal = self._route(session, TRANSACTION, flags, requests, asking)
-        if refusal is None:
-            return None
+        return None if refusal is None else self.refuse(session, command, refusal)
+
+    def refuse(self, session: Session, command: Command, refusal: Error) -> Reply:
+        """Return a guard's reply for an error that makes clients send the request again."""
+        if command.name != b"exec":
+            return refusal
         session.discard_transaction()
         note_refusal(session, refusal)
         command.rejected += 1

@@ -1,4 +1,4 @@
-"""Blocking commands of the router's clients, and list moves between slots.
+"""Blocking commands of the router's clients.
 
 A client borrows private connections for its blocking commands. It keeps them until it disconnects,
 because WAIT must cover writes made on them. If the node fails, its shard's records tell whether the
@@ -6,13 +6,12 @@ command was served (:mod:`.recovery`). Without records it is resent: it may have
 last moment, but most likely it was still blocked.
 
 A node cannot block on keys in several slots, which Celery's BRPOP needs. The router tracks such
-keys (CLIENT TRACKING), and tries the non-blocking command whenever one of them changes.
+keys (CLIENT TRACKING), and tries the command as a transaction whenever one of them changes.
 """
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from contextlib import contextmanager
 from functools import partial
 from itertools import product
 from typing import TYPE_CHECKING, Final
@@ -20,14 +19,14 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.mode.routing import CROSS_SLOT
-from sentrio.cluster.router.dispatcher import SKIPPED, UNBOUND, UNCERTAIN
-from sentrio.cluster.router.encoded import read_items, read_number, read_text, write_items
+from sentrio.cluster.router.cross_slot.elements import LIST_MOVES
+from sentrio.cluster.router.cross_slot.keys import NULLS
+from sentrio.cluster.router.dispatcher import SKIPPED, UNBOUND
+from sentrio.cluster.router.encoded import read_items, read_number, read_text
 from sentrio.cluster.router.guard import MULTI_SLOT, NO_SLOT, Client, RouterGuard
 from sentrio.cluster.router.merging import merge_logical_and
-from sentrio.cluster.router.splitting import Splitting
 from sentrio.cluster.router.upstream import Callback, Identity, Pool, RequestGroup
-from sentrio.node.engine.arguments import SYNTAX_ERROR, timeout_ms
+from sentrio.node.engine.arguments import timeout_ms
 from sentrio.node.engine.command import BLOCKING, WRITE, Command
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.protocol.number import parse_integer
@@ -43,13 +42,14 @@ from sentrio.node.protocol.resp import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
+    from collections.abc import Awaitable, Callable
 
+    from sentrio.cluster.router.cross_slot.coordination import Job
+    from sentrio.cluster.router.cross_slot.requests import CrossSlotRequests
     from sentrio.cluster.router.dispatcher import Dispatcher
     from sentrio.cluster.router.upstream import Request
     from sentrio.node.engine.blocking import Wait
 
-NULLS: Final = (b"*-1\r\n", b"$-1\r\n", b"_\r\n")
 # The position of the timeout in seconds.
 TIMEOUT_POSITIONS: Final = {
     b"blpop": -1,
@@ -58,19 +58,16 @@ TIMEOUT_POSITIONS: Final = {
     b"bzpopmax": -1,
     b"brpoplpush": -1,
     b"blmove": -1,
+    b"blmovem": 5,
     b"blmpop": 1,
     b"bzmpop": 1,
 }
-# Blocking pops that can be tried key by key, and their non-blocking equivalents.
-POPS: Final = {
-    name: name[1:] for name in (b"blpop", b"brpop", b"bzpopmin", b"bzpopmax", b"blmpop", b"bzmpop")
-}
-MOVES: Final = frozenset((b"lmove", b"blmove", b"rpoplpush", b"brpoplpush"))
 # Added to a client's timeout, so that the node's timeout normally fires first.
 GRACE_MS: Final = 1000
 MAX_IDLE_POOLS: Final = 64
 REPLICA_POLL_INTERVAL_SECONDS: Final = 0.01
 MAX_WAIT_STEP_SECONDS: Final = 1.0  # longest single WAIT at a node, since the client may disconnect
+GROUP_POLL_INTERVAL_SECONDS: Final = 1.0
 KEY_POLL_INTERVAL_SECONDS: Final = 0.1  # used if key tracking is unavailable
 # WAIT fails if a master that acknowledged a write of the client within this time is lost.
 RECENT_WRITE_NS: Final = 60_000_000_000
@@ -79,7 +76,6 @@ UNCONFIRMED: Final = (
     b"acknowledged writes of this client. Whether replicas have them is unknown.\r\n"
 )
 IS_REPLICA: Final = b"cannot be used with replica instances"  # in the errors of WAIT and WAITAOF
-SIDES: Final = (b"LEFT", b"RIGHT")
 
 
 class BlockingRouter:
@@ -88,11 +84,11 @@ class BlockingRouter:
     def __init__(
         self,
         guard: RouterGuard,
-        splitting: Splitting,
+        cross_slot: CrossSlotRequests,
         start: Callable[[Callable[[], Awaitable[None]]], None],
     ) -> None:
         self._guard = guard
-        self._splitting = splitting
+        self._cross_slot = cross_slot
         self._dispatcher = guard.dispatcher
         self._start = start
         # Connections that no client has borrowed, by identity.
@@ -102,8 +98,6 @@ class BlockingRouter:
         self._deadlines: dict[Wait, int] = {}
         self._requests: dict[Wait, Request] = {}
         guard.handlers |= {
-            b"lmove": self.move,
-            b"rpoplpush": self.move,
             b"wait": self.wait_for_replicas,
             b"waitaof": self.wait_for_replicas,
         }
@@ -113,13 +107,9 @@ class BlockingRouter:
         slot = self._guard.find_slot(command, argv)
         if slot == NO_SLOT or not may_block(command, argv):
             if slot == MULTI_SLOT:
-                return CROSS_SLOT
+                return self._cross_slot.route(client, command, argv)
             self._guard.forward(client, command, argv, slot)
             return NO_REPLY
-        if slot == MULTI_SLOT and not (
-            self._splitting.enabled and (command.name in POPS or command.name in MOVES)
-        ):
-            return CROSS_SLOT
         if client.count:
             return self._guard.wait_for_replies(client, command, argv)
         try:
@@ -165,15 +155,10 @@ class BlockingRouter:
         def take(wire: bytes) -> None:
             if client.session.blocked is not wait:
                 return
-            if wire[0] != ERROR:  # on an ACL or type error, send XREAD unchanged
-                seeds = read_items(wire)
-                if not seeds:
-                    argv[id_at] = b"0-0"
-                elif argv[id_at] == b"$":
-                    argv[id_at] = read_text(read_items(seeds[0])[0])
+            argv[id_at] = _resolve_id(argv[id_at], wire)
             self._resolve_ids_and_send(client, wait, slot, argv, ids[1:])
 
-        self._guard.ask(pool, [b"XREVRANGE", argv[key_at], b"+", b"-", b"COUNT", b"1"], slot, take)
+        self._guard.ask(pool, _make_last_entry_request(argv[key_at]), slot, take)
 
     def _end(self, client: Client, wait: Wait, wire: bytes) -> None:
         request = self._requests.pop(wait, None)
@@ -253,7 +238,8 @@ class BlockingRouter:
             self._guard.forward(client, command, argv, NO_SLOT)
         else:
             wait = self._guard.block(client, command, argv, 0, 0 if len(argv) == 3 else [0, 0])
-            poll = _ReplicaPoll(self._dispatcher, client, wait, [slot for slot, _ in masters])
+            slots, transactions = [slot for slot, _ in masters], self._cross_slot.coordination.pool
+            poll = _ReplicaPoll(self._dispatcher, client, wait, slots, transactions)
             wait.on_end = poll.cancel
             client.dedicated = True
             self._start(poll.run)
@@ -261,28 +247,12 @@ class BlockingRouter:
 
     # Keys in several slots.
 
-    def move(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
-        """Move an element of a list to another one, which may be in another slot (LMOVE)."""
-        slot = self._guard.find_slot(command, argv)
-        if slot >= 0:
-            self._guard.forward(client, command, argv, slot)
-            return NO_REPLY
-        if not self._splitting.enabled:
-            return CROSS_SLOT
-        if client.count:
-            return self._guard.wait_for_replies(client, command, argv)
-        return self._wait_for_several(client, command, argv, -1.0)
-
     def _wait_for_several(
         self, client: Client, command: Command, argv: list[bytes], timeout: float
     ) -> Reply:
-        """Try until one of the keys has an element. A negative timeout: try once."""
-        if command.name in (b"lmove", b"blmove"):
-            if argv[3].upper() not in SIDES or argv[4].upper() not in SIDES:
-                return Error(SYNTAX_ERROR)
-        # LMOVE does not block, so the end of the client's input must not end it.
-        wait = self._guard.block(client, command, argv, 0, NULL_ARRAY if timeout >= 0 else NO_REPLY)
-        attempt = _CrossSlotPop(self._dispatcher, client, wait, timeout)
+        """Try until one of the keys has an element."""
+        wait = self._guard.block(client, command, argv, 0, NULL_ARRAY)
+        attempt = _CrossSlotWait(self._cross_slot, client, wait, timeout)
         wait.on_end = attempt.cancel
         self._start(attempt.run)
         return NO_REPLY
@@ -318,11 +288,6 @@ class _BlockedTask(ABC):
             self._wait.on_end = None
             session.engine.blocking.end(self._wait, Encoded(reply))
 
-    async def _call(self, slot: int, *words: bytes, is_retryable: bool = False) -> bytes:
-        """Send a request to the owner of a slot, and return the encoded reply."""
-        request = self._dispatcher.make(list(words), slot, is_retryable)
-        return await self._await(self._pool, request)
-
     async def _await(self, pool: Pool, request: Request) -> bytes:
         await trio.lowlevel.checkpoint_if_cancelled()  # nothing is taken for a client that has left
         answered = trio.Event()
@@ -343,7 +308,12 @@ class _ReplicaPoll(_BlockedTask):
     """Polls the masters until enough replicas have acknowledged all writes."""
 
     def __init__(
-        self, dispatcher: Dispatcher, client: Client, wait: Wait, slots: list[int]
+        self,
+        dispatcher: Dispatcher,
+        client: Client,
+        wait: Wait,
+        slots: list[int],
+        transactions: Pool,
     ) -> None:
         super().__init__(dispatcher, client, wait)
         self._slots = slots
@@ -353,6 +323,8 @@ class _ReplicaPoll(_BlockedTask):
         self._pools = [pool for pool in (client.own_pool, client.blocking_pool) if pool is not None]
         if not client.dedicated or client.own_pool is None:
             self._pools.append(dispatcher.find_pool(client.identity))
+        if client.has_transacted:
+            self._pools.append(transactions)
 
     async def _ask(self, pool: Pool, slot: int, seconds: float, replies: list[bytes]) -> None:
         """Append a node's encoded reply, unless it has failed. Never blocks a shared link."""
@@ -408,126 +380,107 @@ class _ReplicaPoll(_BlockedTask):
             await trio.sleep(REPLICA_POLL_INTERVAL_SECONDS)
 
 
-class _CrossSlotPop(_BlockedTask):
-    """Executes one command whose keys are in several slots."""
+class _CrossSlotWait(_BlockedTask):
+    """Executes a blocking command with keys in several slots. Between tries it has no locks."""
 
-    def __init__(self, dispatcher: Dispatcher, client: Client, wait: Wait, timeout: float) -> None:
-        super().__init__(dispatcher, client, wait)
+    def __init__(
+        self, cross_slot: CrossSlotRequests, client: Client, wait: Wait, timeout: float
+    ) -> None:
+        super().__init__(cross_slot.coordination.dispatcher, client, wait)
+        self._cross_slot = cross_slot
         self._timeout = timeout
         self._changed = trio.Event()
+        self._job: Job | None = None
+
+    def cancel(self, wait: Wait) -> None:
+        super().cancel(wait)
+        if self._job is not None:
+            self._job.is_cancelled = True
 
     async def _execute(self) -> None:
         """Try, and wait for a change, until there is a reply."""
-        command, argv = self._wait.command, self._wait.argv
-        identity = self._client.identity
-        observer = None
-        is_observed = True  # False: tracking was denied, so the keys are polled
+        command = self._wait.command
         deadline = trio.current_time() + (self._timeout or 1e9)
+        argv = await self._resolve_ids(command, list(self._wait.argv))
+        reply = await self._try(command, argv)
+        if reply not in NULLS:
+            self._finish(reply)
+            return
+        identity = self._client.identity
+        observer = self._dispatcher.open_pool(
+            Identity(identity.user, identity.password, 3, identity.db),
+            on_push=self._wake,
+            on_loss=self._wake,
+            on_move=self._wake,
+        )
+        observer.setup_requests = [[b"CLIENT", b"TRACKING", b"ON"]]
+        is_observed = True  # False: tracking was denied, so the keys are polled
         try:
-            while True:
+            while trio.current_time() < deadline:
                 self._changed = trio.Event()
-                if self._timeout >= 0 and is_observed:
-                    if observer is None:
-                        identity = Identity(identity.user, identity.password, 3, identity.db)
-                        observer = self._dispatcher.open_pool(
-                            identity, on_push=self._wake, on_loss=self._wake, on_move=self._wake
-                        )
-                        observer.setup_requests = [[b"CLIENT", b"TRACKING", b"ON"]]
-                    is_observed = await self._observe(observer, _watched_keys(command, argv))
-                if command.name in MOVES:
-                    reply = await self._move(command, argv)
-                else:
-                    reply = await self._pop(command, argv)
-                if reply not in NULLS or self._timeout < 0:
+                is_observed = is_observed and await self._observe(observer, command, argv)
+                reply = await self._try(command, argv)
+                if reply not in NULLS:
                     self._finish(reply)
                     return
                 until = deadline if is_observed else trio.current_time() + KEY_POLL_INTERVAL_SECONDS
+                if command.name == b"xreadgroup":  # changes of groups are not tracked
+                    until = min(until, trio.current_time() + GROUP_POLL_INTERVAL_SECONDS)
                 with trio.move_on_at(min(until, deadline)):
                     await self._changed.wait()
-                if trio.current_time() >= deadline:
-                    self._finish(encode(NULL_ARRAY, self._client.session.protocol))
-                    return
+            self._finish(encode(NULL_ARRAY, self._client.session.protocol))
         finally:
-            if observer is not None:
-                self._dispatcher.close_pool(observer)
+            self._dispatcher.close_pool(observer)
 
     def _wake(self, cause: object) -> None:
         """Retry, because a key has changed or its tracking may have been lost."""
         self._changed.set()
 
-    async def _observe(self, observer: Pool, keys: list[bytes]) -> bool:
+    async def _resolve_ids(self, command: Command, argv: list[bytes]) -> list[bytes]:
+        for key_at, id_at in _find_relative_ids(command, argv):
+            words = _make_last_entry_request(argv[key_at])
+            request = self._dispatcher.make(words, key_slot(argv[key_at]), True)
+            argv[id_at] = _resolve_id(argv[id_at], await self._await(self._pool, request))
+        return argv
+
+    async def _observe(self, observer: Pool, command: Command, argv: list[bytes]) -> bool:
         """Enable tracking of the keys at their owners. Return whether that succeeded."""
-        for key in keys:
-            request = self._dispatcher.make([b"EXISTS", key], key_slot(key), True)
+        for at in [1] if command.name in LIST_MOVES else command.key_positions(argv):
+            request = self._dispatcher.make([b"EXISTS", argv[at]], key_slot(argv[at]), True)
             if (await self._await(observer, request))[0] == ERROR:
                 return False
         return True
 
-    async def _pop(self, command: Command, argv: list[bytes]) -> bytes:
-        """Try the keys one after the other. Return the first reply that is not null."""
-        positions = command.key_positions(argv)
-        names_key = command.name in (b"blmpop", b"bzmpop")
-        for at in positions:
-            key = argv[at]
-            words = [b"1", key, *argv[positions[-1] + 1 :]] if names_key else [key]
-            reply = await self._call(key_slot(key), POPS[command.name], *words)
-            # If the connection broke, go on as if the node had failed before.
-            if reply in (*NULLS, b"*0\r\n", UNCERTAIN):
-                continue
-            if names_key or reply[0] == ERROR:
-                return reply
-            items = [reply] if command.name in (b"blpop", b"brpop") else read_items(reply)
-            return write_items([encode(key, 2), *items])
-        return NULLS[0]
+    async def _try(self, command: Command, argv: list[bytes]) -> bytes:
+        """Execute the command as if it were in a transaction, where it does not block."""
+        await trio.lowlevel.checkpoint_if_cancelled()  # nothing is taken for a client that has left
+        cross_slot = self._cross_slot
+        ended = trio.Event()
+        replies: list[bytes] = []
 
-    @contextmanager
-    def _shielded(self) -> Iterator[None]:
-        """Shield from cancellation, and keep the pool open even if the client disconnects."""
-        pool = self._pool
-        pool.ref_count += 1
-        try:
-            with trio.CancelScope(shield=True):
-                yield
-        finally:
-            pool.ref_count -= 1
-            if pool.close_requested:
-                self._dispatcher.close_pool(pool)
+        def take(wire: bytes) -> None:
+            replies.append(wire)
+            ended.set()
 
-    async def _move(self, command: Command, argv: list[bytes]) -> bytes:
-        """Copy an element to the target, and then remove it from the source.
-
-        In this order, no element is lost if the router crashes in between.
-        """
-        source, target = argv[1], argv[2]
-        out_of, into = b"RIGHT", b"LEFT"
-        if command.name in (b"lmove", b"blmove"):
-            out_of, into = argv[3].upper(), argv[4].upper()
-        push = b"LPUSH" if into == b"LEFT" else b"RPUSH"
-        sign = b"" if out_of == b"LEFT" else b"-"
-        while True:
-            place = b"0" if out_of == b"LEFT" else b"-1"
-            found = await self._call(key_slot(source), b"LINDEX", source, place, is_retryable=True)
-            if found[0] == ERROR or found in NULLS:
-                return found
-            element = read_text(found)
-            await trio.lowlevel.checkpoint_if_cancelled()
-            with self._shielded():  # or the element would stay in both lists
-                pushed = await self._call(key_slot(target), push, target, element)
-                if pushed[0] == ERROR:
-                    return pushed
-                removed = await self._call(key_slot(source), b"LREM", source, sign + b"1", element)
-                if removed != b":0\r\n":
-                    return removed if removed[0] == ERROR else found
-                # Another client was faster. Take back the copy.
-                sign_back = b"1" if into == b"LEFT" else b"-1"
-                await self._call(key_slot(target), b"LREM", target, sign_back, element)
+        make_plan, refusal = cross_slot.bind(command, argv), cross_slot.find_refusal(command)
+        self._job = cross_slot.coordination.submit(self._client, make_plan, refusal, take)
+        self._dispatcher.flush()
+        await ended.wait()
+        return replies[0]
 
 
-def _watched_keys(command: Command, argv: list[bytes]) -> list[bytes]:
-    """Return the keys whose change may end the wait."""
-    if command.name in MOVES:
-        return [argv[1]]
-    return [argv[at] for at in command.key_positions(argv)]
+def _make_last_entry_request(key: bytes) -> list[bytes]:
+    return [b"XREVRANGE", key, b"+", b"-", b"COUNT", b"1"]
+
+
+def _resolve_id(id: bytes, wire: bytes) -> bytes:
+    """Return what stands for ``$`` or ``+``, given the reply that has the stream's last entry."""
+    if wire[0] == ERROR:
+        return id  # on an ACL or type error, send XREAD unchanged
+    entries = read_items(wire)
+    if not entries:
+        return b"0-0"
+    return read_text(read_items(entries[0])[0]) if id == b"$" else id
 
 
 def _is_count(word: bytes) -> bool:

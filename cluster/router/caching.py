@@ -19,7 +19,7 @@ from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.replies import ERROR
-from sentrio.node.protocol.resp import NO_REPLY, OK, Encoded, Error, Reply
+from sentrio.node.protocol.resp import NO_REPLY, OK, Encoded, Error, Reply, encode
 from sentrio.node.services.tracking.commands import NO_CLIENT
 from sentrio.node.services.tracking.invalidations import MESSAGE
 
@@ -189,6 +189,10 @@ class _UpstreamTracker(ClientTracker):
             self._recovered_ns = now
             self._invalidate(INVALIDATE_ALL)
             self.on_new_masters()
+
+    def invalidate_keys(self, keys: list[bytes]) -> None:
+        if not self._is_broadcast:
+            self._invalidate(INVALIDATE_PREFIX + encode([*dict.fromkeys(keys)], 3))
 
     def on_new_masters(self) -> None:
         """With BCAST, connect to all masters, since they report changes without being read."""

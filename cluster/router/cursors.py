@@ -49,6 +49,7 @@ class ScanStep:
         else:
             self._slots = [slot for slot, _ in dispatcher.masters()] or [0]
         self._layout = self._find_layout()
+        self._run_id = ""  # of the process that has answered
         self._position = self._tag = self._master_index = 0
         # Set if the reply ends a SCAN. Nodes never redirect SCAN, so refresh the slot map to detect
         # moved slots, then call `confirm`.
@@ -70,7 +71,7 @@ class ScanStep:
 
     def _make_tag(self, master_index: int, position: int) -> int:
         """Return the tag for a position in the answering process. Position 0 is valid in any."""
-        run_id = self._dispatcher.origin.run_id if position else ""
+        run_id = self._run_id if position else ""
         count = len(self._slots)
         return (
             1
@@ -78,8 +79,9 @@ class ScanStep:
             + count * (crc32(run_id.encode(), self._layout) % ((TAG_RANGE - 1) // count))
         )
 
-    def rewrite_reply(self, wire: bytes) -> bytes:
-        """Return the client's reply. Call this while the node's reply is being passed on."""
+    def rewrite_reply(self, wire: bytes, run_id: str) -> bytes:
+        """Return the client's reply, given that of the process with this run ID."""
+        self._run_id = run_id
         if wire[0] == ERROR:
             return wire
         cursor, elements = read_items(wire)
@@ -136,7 +138,7 @@ class Cursors:
         step = ScanStep(dispatcher, command, argv)
 
         def take(wire: bytes) -> None:
-            wire = step.rewrite_reply(wire)
+            wire = step.rewrite_reply(wire, dispatcher.origin.run_id)
             if wire[0] != ERROR and (keys or step.has_next_master):
                 cursor, elements = read_items(wire)
                 found = keys + read_items(elements)

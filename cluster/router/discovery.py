@@ -214,6 +214,7 @@ class Discovery:
                 if not address.port:
                     continue
                 target = dispatcher.find_target(*address)
+                target.node_id = address.node_id
                 target.is_failed = address.node_id in failed
                 found[address.node_id] = target
                 self.find_probe(target)

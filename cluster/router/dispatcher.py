@@ -91,6 +91,7 @@ CUSTOM_ERROR_COMMANDS: Final = frozenset(
 # The servers' texts for NOT_EXECUTED errors, to tell them from script errors with the same code.
 SERVER_ERROR_PATTERN: Final = re.compile(
     rb"-(TRYAGAIN (Multiple keys request|Slot is being trimmed|An earlier request on"
+    rb"|The slot is locked by"
     rb"|The key's migration|The node's role has)|UNCONFIRMED The request was executed"
     rb"|CLUSTERDOWN (The cluster is down|Hash slot not served|This master cannot|The slot may have)"
     rb"|LOADING \w+ is loading the dataset|MASTERDOWN Link with|READONLY )"

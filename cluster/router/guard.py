@@ -26,7 +26,7 @@ from sentrio.cluster.router.upstream import (
 )
 from sentrio.node.engine.admission import NEVER_QUEUED, SUBSCRIBED_ALLOWED
 from sentrio.node.engine.blocking import Wait
-from sentrio.node.engine.command import BLOCKING, READONLY, Command
+from sentrio.node.engine.command import BLOCKING, PUBSUB, READONLY, Command
 from sentrio.node.engine.session import GATE_MULTI, GATE_NO_TOUCH, GATE_SUBSCRIBED, Session
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
 from sentrio.node.protocol.slots import SLOTS
@@ -62,6 +62,8 @@ UNSHAREABLE: Final = frozenset(
         *(b"cluster|migrateslots", b"cluster|cancelslotmigrations", b"cluster|migration"),
         *(b"cluster|replicate", b"cluster|reset", b"cluster|saveconfig", b"cluster|setslot"),
         *(b"cluster|set-config-epoch", b"cluster|syncslots", b"cluster|completions"),
+        *(b"cluster|transaction", b"cluster|transaction_ro", b"cluster|transaction_forget"),
+        b"cluster|transaction_status",
     )
 )
 
@@ -81,6 +83,9 @@ class ClientTracker:
 
     def recover(self, is_loss: bool) -> None:
         """Handle a lost connection or a moved slot, after which invalidations may be missed."""
+
+    def invalidate_keys(self, keys: list[bytes]) -> None:
+        """Keep the client from caching keys that it has read, but that no node tracks."""
 
     def on_new_masters(self) -> None:
         """Handle the appearance of new masters."""
@@ -110,6 +115,11 @@ class Client(Sender):
     - ``permitted_request``: the local request that a node has just authorized.
     - ``is_fenced``: its next request waits for all replies (:meth:`RouterGuard.fence`).
     - ``refreshed_for``: the request for which the topology was last refreshed.
+    - ``looked_up``: the EVALSHA for which a node was last asked for the script's text.
+    - ``transactions``: how many of its unanswered requests are transactions over several slots.
+    - ``has_transacted``: such a transaction of it has been committed.
+    - ``ordered_slot``: with ``router-order full``, the slot of its last request, or negative.
+    - ``last_message``: its ``total`` of requests when the last PUBLISH had been sent.
     - ``window``: the maximum number of its requests in flight.
     - ``claimed``: keys for which later requests may have to wait (:mod:`.ordering`).
     """
@@ -134,6 +144,11 @@ class Client(Sender):
         "permitted_request",
         "is_fenced",
         "refreshed_for",
+        "looked_up",
+        "transactions",
+        "has_transacted",
+        "ordered_slot",
+        "last_message",
         "window",
         "claimed",
     )
@@ -159,6 +174,11 @@ class Client(Sender):
         self.permitted_request: list[bytes] = []
         self.is_fenced = False
         self.refreshed_for: list[bytes] = []
+        self.looked_up: list[bytes] = []
+        self.transactions = 0
+        self.has_transacted = False
+        self.ordered_slot = NO_SLOT
+        self.last_message = 0
         self.window = INITIAL_WINDOW
         self.claimed: dict[bytes, bool] = {}
 
@@ -207,6 +227,7 @@ class RouterGuard:
         "handlers",
         "local",
         "fallback",
+        "is_fully_ordered",
         "_parts",
         "_kinds",
     )
@@ -222,6 +243,7 @@ class RouterGuard:
         self.handlers: dict[bytes, Handler] = dict.fromkeys(UNSHAREABLE, _refuse_unshareable)
         self.local = local  # the names of commands for this server
         self.fallback = fallback
+        self.is_fully_ordered = False  # router-order full
         self._parts = parts
         self._kinds: dict[Command, int] = {}
 
@@ -236,6 +258,7 @@ class RouterGuard:
             and not session.gate
             and client.pool_is_current
             and len(client.claimed) == 0
+            and not self.is_fully_ordered
             and client.count < client.window
             and session.out_size < MAX_UNREAD_BYTES
         ):
@@ -262,7 +285,7 @@ class RouterGuard:
         session = client.session
         gate = session.gate
         if gate & GATE_MULTI and command.name not in NEVER_QUEUED:
-            return self._parts.transactions.queue(client, command, argv)
+            return None  # the engine queues it
         if gate & GATE_SUBSCRIBED and session.protocol == 2:
             if command.name not in SUBSCRIBED_ALLOWED:
                 return None
@@ -293,6 +316,8 @@ class RouterGuard:
             client.pool_is_current = client.is_admitted and not client.caching_request
         if kind == LOCAL_KIND:
             return self._parts.logins.check_permission(client, command, argv)
+        if self._must_follow(client, command, argv):
+            return self.wait_for_replies(client, command, argv)
         if not client.count:
             client.claimed.clear()
         if not claim_keys(client.claimed, session, command, argv):
@@ -304,9 +329,30 @@ class RouterGuard:
             return handler(client, command, argv)
         slot = self.find_slot(command, argv)
         if slot == MULTI_SLOT:
-            return self._parts.splitting.split(client, command, argv)
+            return self._parts.cross_slot.route(client, command, argv)
         if slot == NO_SLOT and _is_broadcast(command):
             return self._parts.broadcasting.broadcast(client, command, argv)
+        return self.route_to_slot(client, command, argv, slot)
+
+    def _must_follow(self, client: Client, command: Command, argv: list[bytes]) -> bool:
+        """Return whether a request must wait for earlier ones, whatever their keys."""
+        if self.is_fully_ordered:
+            slot = self.find_slot(command, argv)
+            earlier, client.ordered_slot = client.ordered_slot, slot
+            return client.count > 0 and (slot < 0 or slot != earlier)
+        if not _publishes(client.session, command):
+            return False
+        # Subscribers must find what the client has written before. Messages need no wait among
+        # themselves.
+        is_waiting = client.count > 0 and client.total != client.last_message
+        if not is_waiting and command.name != b"exec":
+            client.last_message = client.total + 1
+        return is_waiting
+
+    def route_to_slot(
+        self, client: Client, command: Command, argv: list[bytes], slot: int
+    ) -> Reply:
+        """Route a request whose keys, if it has any, are in one slot."""
         if slot != NO_SLOT and self._is_local(client, command, argv, slot):
             return None
         self.forward(client, command, argv, slot)
@@ -514,6 +560,13 @@ class _DeferredRequest:
             session.engine.blocking.cancel(self.wait)
             if session.retry is not None:
                 session.retry(self.wait.argv)
+
+
+def _publishes(session: Session, command: Command) -> bool:
+    """Return whether a request is PUBLISH or SPUBLISH, or a transaction with one."""
+    if command.name == b"exec" and session.transaction is not None:
+        return session.transaction.flags & PUBSUB != 0
+    return command.name in (b"publish", b"spublish")
 
 
 def _is_broadcast(command: Command) -> bool:

@@ -3,7 +3,8 @@
 While a slot migrates key by key, a node replies TRYAGAIN to a request whose keys are split between
 source and target, but still executes the requests pipelined behind it. By then it is too late to
 restore the order. So a request is held back while it shares a key with an unanswered multi-key
-request, unless both only read. The same applies after WATCH, which waits for the end of the
+request, unless both only read. That also keeps it behind a transaction over several slots, which
+takes several round trips. The same applies after WATCH, which waits for the end of the
 migration if its key has already moved.
 
 Other failures cannot be anticipated. Redis and Valkey execute the rest of a pipeline when
@@ -16,7 +17,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.upstream import Request, Sender
 from sentrio.node.engine.command import ADMIN, BLOCKING, MAY_REPLICATE, READONLY, Command
 from sentrio.node.engine.command_table import CommandTable
@@ -47,8 +47,7 @@ def claim_keys(
         for key, is_written in keys.items():
             if key in claimed and (is_written or claimed[key]):
                 return False
-    shares_slot = len(keys) > 1 and len({key_slot(key) for key in keys}) < len(keys)
-    if shares_slot or command.name == b"watch":
+    if len(keys) > 1 or command.name == b"watch":
         claimed.update(keys)
     return True
 

@@ -7,16 +7,14 @@ from typing import TYPE_CHECKING, Protocol
 if TYPE_CHECKING:
     from sentrio.cluster.router.blocking import BlockingRouter
     from sentrio.cluster.router.broadcasting import Broadcasting
+    from sentrio.cluster.router.cross_slot.requests import CrossSlotRequests
     from sentrio.cluster.router.logins import Logins
-    from sentrio.cluster.router.splitting import Splitting
-    from sentrio.cluster.router.transactions import TransactionRouter
 
 
 class RouterParts(Protocol):
     """The parts send their requests through the guard, so they are made after it."""
 
     logins: Logins  # checks passwords, and the rights for commands that this server executes
-    splitting: Splitting  # routes requests that concern several slots
+    cross_slot: CrossSlotRequests  # routes requests with keys in several slots
     broadcasting: Broadcasting  # routes requests that concern all masters or all nodes
-    transactions: TransactionRouter  # checks whether a command can be queued
     waiting: BlockingRouter  # routes blocking commands

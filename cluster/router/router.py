@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import socket
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -13,6 +14,7 @@ from sentrio.cluster.router.blocking import BlockingRouter
 from sentrio.cluster.router.broadcasting import URGENT, Broadcasting
 from sentrio.cluster.router.caching import Caching
 from sentrio.cluster.router.clients import ClusterClients
+from sentrio.cluster.router.cross_slot.requests import CrossSlotRequests
 from sentrio.cluster.router.cursors import Cursors
 from sentrio.cluster.router.discovery import NO_ACCESS, Discovery
 from sentrio.cluster.router.dispatcher import RETRY_DELAY_NS, Dispatcher
@@ -25,8 +27,6 @@ from sentrio.cluster.router.monitoring import Monitoring
 from sentrio.cluster.router.peers import Peers
 from sentrio.cluster.router.probe import LoginDenied
 from sentrio.cluster.router.recovery import Recoveries
-from sentrio.cluster.router.scripting import RemoteRunner
-from sentrio.cluster.router.splitting import Splitting
 from sentrio.cluster.router.subscriptions import Subscriptions
 from sentrio.cluster.router.transactions import TransactionRouter
 from sentrio.cluster.router.upstream import UNKNOWN
@@ -53,6 +53,11 @@ if TYPE_CHECKING:
     from sentrio.node.services.clients.connection import Connections
 
 READ_BYTES: Final = 4096
+SPLIT_SAFE: Final = "Reads and pops are split, and all others refused (router-split no)."
+SPLIT_ALL: Final = (
+    "They are split (router-split yes): clients can see a part of their changes, and after a "
+    "failure a part remains."
+)
 OPEN_STREAM: Final = [b"CLUSTER", b"COMPLETIONS", b"OPEN"]
 MIN_POOL_LIMIT: Final = 16  # shared pools allowed before unused ones are closed
 # Commands that the router executes, including their subcommands.
@@ -106,24 +111,23 @@ class Router(Component):
         )
         self._peers = Peers(server, self.dispatcher, self.discovery)
         self.guard = RouterGuard(self.dispatcher, self, LOCAL, route)
-        self.splitting = Splitting(self.guard)
         self.broadcasting = Broadcasting(self.guard, self._peers, self._start)
         self.broadcasting.reply_filters[b"config|resetstat"] = self._reset_statistics
         if auth_gate is not None:
             self.broadcasting.reply_filters[b"config|set"] = auth_gate.follow_password
         add_keyless_handlers(self.guard, self.broadcasting)
         self.logins = Logins(self.guard, auth_gate)
-        self.transactions = TransactionRouter(self.guard, self.splitting, self.broadcasting)
+        self.cross_slot = CrossSlotRequests(self.guard, self.broadcasting, self._start)
+        TransactionRouter(self.guard, self.cross_slot, self.broadcasting)
         clients = ClusterClients(self.guard, self.logins, self._peers, self._start)
         self.broadcasting.observers[b"acl|deluser"] = clients.disconnect_users
         self._monitoring = Monitoring(self.guard, self._peers, self._start)
         Caching(self.guard)
         Cursors(self.guard)
         self._subscriptions = Subscriptions(self.guard)
-        self.waiting = BlockingRouter(self.guard, self.splitting, self._start)
-        RemoteRunner(self.guard, self.splitting, self.broadcasting, self._start)
+        self.waiting = BlockingRouter(self.guard, self.cross_slot, self._start)
         self._watchdog = Watchdog(self.dispatcher, self.discovery, self._start)
-        config.on_change(("router-split", "router-timeout"), self._configure)
+        config.on_change(("router-order", "router-split", "router-timeout"), self._configure)
         config.on_change(("masteruser", "masterauth", "requirepass"), self._log_in)
         self._configure()
         self._log_in()
@@ -131,7 +135,8 @@ class Router(Component):
     def _configure(self) -> None:
         config = self.engine.config
         self.dispatcher.timeout_ns = config.integer("router-timeout") * 1_000_000
-        self.splitting.enabled = config.boolean("router-split")
+        self.guard.is_fully_ordered = config.text("router-order") == "full"
+        self.cross_slot.coordination.may_split = config.boolean("router-split")
 
     def _log_in(self) -> None:
         config = self.engine.config
@@ -139,6 +144,7 @@ class Router(Component):
         user = config.text("masteruser") or "default"
         password = config.text("masterauth") or config.text("requirepass")
         self.discovery.log_in(Credentials(user, password))
+        self.cross_slot.coordination.log_in(user.encode(), password.encode())
 
     def sections(self) -> Sequence[Section]:
         return (Section(ROUTER_SECTION, self._collect),)
@@ -148,6 +154,8 @@ class Router(Component):
             ("router_mem_clients", self.engine.client_stats.clients_memory),
             ("router_links", self._links),
             ("router_mem_links", self._link_memory),
+            ("router_transactions", len(self.cross_slot.coordination.jobs)),
+            ("router_transaction_retries", self.cross_slot.coordination.retries),
             ("router_recoveries", self.recoveries.count),
         ]
 
@@ -166,6 +174,7 @@ class Router(Component):
         self.dispatcher.close_stale()
         self._watchdog.tick(now_ns)
         self.waiting.tick(now_ns)
+        self.cross_slot.coordination.tick(now_ns)
         links = [link for pool in self.dispatcher.pools for link in pool.upstreams.values()]
         for link in links:
             link.acknowledge_if_idle(now_ns)
@@ -233,11 +242,26 @@ class Router(Component):
         async with trio.open_nursery() as self._nursery:
             self._nursery.start_soon(self.discovery.run)
             self._start(self._peers.run)
+            self._nursery.start_soon(self._report_foreign_masters)
             while True:
                 await self._delayed.wait()
                 self._delayed = trio.Event()
                 while self._retry():  # noqa: ASYNC110 as many as there are
                     await trio.sleep(RETRY_DELAY_NS / 1e9)
+
+    async def _report_foreign_masters(self) -> None:
+        """Log at the start what becomes of requests for several slots, unless they are atomic."""
+        await self.discovery.known.wait()
+        for _, master in self.dispatcher.masters():
+            with contextlib.suppress(Unreachable):
+                process = await self.discovery.identify(master)
+                if process is not UNKNOWN and not process.is_sentrio:
+                    may_split = self.cross_slot.coordination.may_split
+                    self.engine.log.warning(
+                        f"The master {master} is not Sentrio's, so requests with keys in several "
+                        f"slots cannot be atomic. {SPLIT_ALL if may_split else SPLIT_SAFE}"
+                    )
+                    return
 
     def _retry(self) -> bool:
         """Continue the recoveries, and resend what is due. Return whether anything is left."""

@@ -74,6 +74,7 @@ class UpstreamNode:
     __slots__ = (
         "host",
         "port",
+        "node_id",
         "is_lost",
         "is_failed",
         "is_importing",
@@ -85,6 +86,7 @@ class UpstreamNode:
     def __init__(self, host: str, port: int) -> None:
         self.host = host
         self.port = port
+        self.node_id = ""  # as of the last slot map
         self.is_lost = False
         self.is_failed = False
         self.is_importing = False

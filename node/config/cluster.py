@@ -141,6 +141,14 @@ CLUSTER: Final[list[Directive]] = [
         "Writes to migrating slots are postponed once at most so many bytes of changes have yet to "
         "be sent to the target; -1 for no limit.",
     ),
+    Memory(
+        "cluster-transaction-max-bytes",
+        64 * 1024 * 1024,
+        1024,
+        INT64_MAX,
+        "Limit for one transaction over several slots at this node: its commands, and the values "
+        "that it copies or fetches.",
+    ),
     Text(
         "cluster-announce-ip",
         "",

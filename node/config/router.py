@@ -3,7 +3,7 @@
 from typing import Final
 
 from sentrio.node.config.checks import check_nodes
-from sentrio.node.config.directive import Bool, Directive, Integer, Text
+from sentrio.node.config.directive import Bool, Directive, Enum, Integer, Text
 from sentrio.node.config.syntax import INT64_MAX
 from sentrio.node.protocol.ports import MAX_PORT
 
@@ -27,9 +27,16 @@ ROUTER: Final[list[Directive]] = [
     ),
     Bool(
         "router-split",
-        True,
-        "Take requests apart whose keys are in several slots. They are not atomic then. Otherwise "
-        "they get CROSSSLOT.",
+        False,
+        "If nodes of Redis or Valkey keep a write with keys in several slots from being atomic, "
+        "take it apart. Otherwise it gets CROSSSLOT.",
+    ),
+    Enum(
+        "router-order",
+        "key",
+        ("key", "full"),
+        "Which pipelined requests of a client are executed in their order: those for the same key, "
+        "or all, at the price of a round trip whenever the slot changes.",
     ),
     Integer(
         "router-timeout",

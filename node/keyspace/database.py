@@ -193,7 +193,7 @@ class Database:
         if not self.table.volatile or key not in self.table:
             return None
         keyspace = self.keyspace
-        if keyspace.expiring:
+        if self.may_expire(key):
             self.expire(key)
         return self.table.stored(key) if keyspace.expiry_inhibitors & EXPIRED_KEYS_VISIBLE else None
 
@@ -202,6 +202,16 @@ class Database:
         keyspace = self.keyspace
         if keyspace.touches_keys and not keyspace.is_shared:
             self.table.set_clock(key, keyspace.lfu_incremented(self.table.clock(key)))
+
+    def may_expire(self, key: bytes) -> bool:
+        """Return whether a look-up may delete ``key``, or its elements, once they have expired."""
+        keyspace = self.keyspace
+        return keyspace.expiring and (keyspace.is_pinned is None or not keyspace.is_pinned(key))
+
+    def is_protected(self, key: bytes) -> bool:
+        """Return whether active expiry and eviction must leave ``key`` alone."""
+        is_pinned = self.keyspace.is_pinned
+        return self.is_hidden(key) or (is_pinned is not None and is_pinned(key))
 
     def is_expired(self, key: bytes) -> bool:
         """Return whether ``key`` has expired but is still stored."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Callable
 
 from sentrio.node.keyspace.data_type import TypeRegistry
 from sentrio.node.keyspace.database import Database
@@ -79,6 +80,7 @@ class Keyspace:
         "expiry_inhibitors",
         "expiring",
         "active_expiry",
+        "is_pinned",
         "trash",
         "lfu_log_factor",
         "lfu_decay_minutes",
@@ -120,6 +122,8 @@ class Keyspace:
         self.expiry_inhibitors = 0  # the reasons not to delete expired keys, as bits
         self.expiring = True  # expired keys may be deleted: ``not expiry_inhibitors``
         self.active_expiry = True  # expire keys in the background (DEBUG SET-ACTIVE-EXPIRE)
+        # Returns whether a key must neither expire nor be evicted now. None: no key is pinned.
+        self.is_pinned: Callable[[bytes], bool] | None = None
         self.expire_command = b"DEL"  # what an expiration is logged as: DEL or UNLINK
         self.evict_command = b"DEL"  # the same for an eviction
 
@@ -258,13 +262,14 @@ class Keyspace:
         for observer in self.observers:
             observer.erased()
 
-    def sibling(self) -> Keyspace:
+    def sibling(self, is_indexed: bool = True) -> Keyspace:
         """Return an empty keyspace with the same databases and indexes, to load data into."""
         other = Keyspace(len(self.databases), self.types, self.limits)
+        set_tables_shared(self.is_shared)
         other.lfu = self.lfu
         other.now = self.now
         for db, fresh in zip(self.databases, other.databases, strict=True):
-            if db.key_index is not None:
+            if is_indexed and db.key_index is not None:
                 fresh.key_index = db.key_index.new_empty()
         return other
 

@@ -167,8 +167,7 @@ class Api:
         command = self._runner.engine.table.find(request)
         if type(command) is not Command:
             return {b"err": b"ERR Invalid command passed to redis.acl_check_cmd()"}
-        client = self._runner.client
-        return not client.gate or client.user.check(command, request, client.db.index) is None
+        return self._runner.may_call(command, request)
 
     def breakpoint(self, arguments: list[Any]) -> Value:
         """Return false: there is no debugger."""

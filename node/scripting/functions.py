@@ -8,46 +8,33 @@ Behaviour and texts follow Redis's functions.c and function_lua.c.
 from __future__ import annotations
 
 import contextlib
-import re
-from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.arguments import cut_at_nul, help_reply, script_key_count, subcommand_error
 from sentrio.node.engine.command import MAY_REPLICATE, WRITE, Command, Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.cursor import ArgumentCursor
-from sentrio.node.engine.observers import NEVER_NS
 from sentrio.node.engine.session import Session
-from sentrio.node.lua.conversion import RAISING, REGISTERING, SILENT, CompileError, Value
 from sentrio.node.protocol import pattern as patterns
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError, SetReply, Status
-from sentrio.node.protocol.words import split_words
 from sentrio.node.rdb.format import RdbError
 from sentrio.node.rdb.payload import DumpError, dump_libraries, is_portable, load_libraries
-from sentrio.node.scripting.api import LEVELS, TARGETS, VERSION, Api, as_text
-from sentrio.node.scripting.flags import FLAGS, NO_WRITES, name_flags, parse_script_shebang
+from sentrio.node.scripting.flags import NO_WRITES, name_flags, parse_script_shebang
+from sentrio.node.scripting.libraries import Library, LibraryCompiler, parse_library_shebang
 from sentrio.node.scripting.runner import Script
 from sentrio.node.scripting.scripts import CHANGED_KEYS, READ_FLAGS, READ_KEYS, WRITE_FLAGS, Scripts
 from sentrio.node.services.diagnostics.core_stats import ScriptUsage
 
 if TYPE_CHECKING:
-    from sentrio.node.lua.interpreter import Interpreter
     from sentrio.node.server.server import Server
 
 GROUP: Final = Group("scripting")
 GROUP.container("function", since="7.0.0", summary="A container for function commands.")
 
-NAME: Final = re.compile(rb"[A-Za-z0-9_]+\Z")
-NAME_RULE: Final = (
-    b"can only contain letters, numbers, or underscores(_) and must be at least one character long"
-)
+NO_FUNCTION: Final = b"ERR Function not found"
 LOAD_FLAGS: Final = "noscript write denyoom"
 ALL_SHARDS: Final = ("request_policy:all_shards", "response_policy:all_succeeded")
-
-# What is left of `redis` while a library is loaded.
-LOADING_NAMES: Final = (b"register_function", b"log", *LEVELS, *VERSION)
-# How long the text of a library may run, in nanoseconds (FUNCTION LOAD).
-LOAD_TIMEOUT_NS: Final = 500_000_000
 
 HELP: Final = (
     "DELETE <library>",
@@ -70,18 +57,6 @@ HELP: Final = (
 )
 
 
-class Library:
-    """A compiled library."""
-
-    __slots__ = ("name", "text", "functions", "descriptions")
-
-    def __init__(self, name: bytes, text: bytes) -> None:
-        self.name = name
-        self.text = text
-        self.functions: dict[bytes, Script] = {}
-        self.descriptions: dict[bytes, bytes | None] = {}
-
-
 class Functions(Component):
     """All libraries, and the commands that manage and call them."""
 
@@ -90,14 +65,10 @@ class Functions(Component):
         self._scripts = scripts
         self._runner = scripts.runner
         self._log = server.log
-        self.interpreter: Interpreter | None = None  # created with the first library
+        self._compiler = LibraryCompiler(scripts.runner)
         self.libraries: dict[bytes, Library] = {}
         self.functions: dict[bytes, Script] = {}  # of all libraries, by name in lower case
         self._compiled: list[bytes] = []  # the texts that `libraries` has been made of
-        self._loading: Library | None = None  # the library whose text is running
-        # The interpreter's handles for that library: of its text, and of every function passed to
-        # `register_function`, successfully or not.
-        self._handles: list[int] = []
         for name in (b"eval", b"eval_ro", b"evalsha", b"evalsha_ro", b"fcall", b"fcall_ro"):
             self.engine.table.flag_readers[name] = self._read_flags
 
@@ -117,8 +88,8 @@ class Functions(Component):
         usage.libraries = len(texts), sum(map(len, texts))
         if scripts.interpreter is not None:
             usage.script_lua = scripts.interpreter.machine.used
-        if self.interpreter is not None:
-            usage.function_lua = self.interpreter.machine.used
+        if self._compiler.interpreter is not None:
+            usage.function_lua = self._compiler.interpreter.machine.used
         return usage
 
     def _read_flags(self, command: Command, argv: list[bytes]) -> int:
@@ -139,6 +110,15 @@ class Functions(Component):
             return command.flags
         return command.flags & ~MAY_REPLICATE | (0 if flags & NO_WRITES else WRITE)
 
+    def find_source(self, function: bytes) -> bytes:
+        """Return the text of the library that has this function. Raises ReplyError."""
+        self._synchronize()
+        script = self.functions.get(function.lower())
+        for library in self.libraries.values():
+            if script is not None and library.functions.get(script.name) is script:
+                return library.text
+        raise ReplyError(NO_FUNCTION)
+
     # Compiling.
 
     def _synchronize(self) -> None:
@@ -149,77 +129,16 @@ class Functions(Component):
         self._forget_all()
         for text in texts:
             try:
-                self._add(self._compile(text, is_replayed=True))
+                self._add(self._compiler.compile(text, is_replayed=True))
             except ReplyError as error:
                 reason = error.text.decode(errors="replace")
                 self._log.warning(f"A function library cannot be used: {reason}")
         self._compiled = texts
 
     def _forget_all(self) -> None:
-        self.interpreter = None
+        self._compiler.interpreter = None
         self.libraries = {}
         self.functions = {}
-
-    def _compile(self, text: bytes, *, is_replayed: bool, is_new: bool = False) -> Library:
-        """Return a library, which is not added yet. Raises ReplyError.
-
-        ``is_replayed``: a master has accepted it, so it may take any time and memory here.
-        """
-        name, body = parse_library_shebang(text)
-        if is_new and name in self.libraries:
-            raise ReplyError(b"ERR Library '%b' already exists" % name)
-        if self.interpreter is None:
-            api = Api(self._runner)
-            functions = api.script_functions
-            functions[b"register_function"] = (
-                self.register_function,
-                RAISING | REGISTERING | SILENT,
-            )
-            self.interpreter = api.make_interpreter(functions, dict(TARGETS), LOADING_NAMES)
-        interpreter = self.interpreter
-        try:
-            number = interpreter.compile(body, b"@user_function")
-        except CompileError as error:
-            raise ReplyError(b"ERR Error compiling function: " + error.text) from None
-        library = self._loading = Library(name, text)
-        self._handles = [number]
-        machine = interpreter.machine
-        deadline = self.engine.clock.monotonic_ns() + LOAD_TIMEOUT_NS
-        machine.pause_at = NEVER_NS if is_replayed else deadline
-        machine.limit = 0 if is_replayed else self._runner.memory_limit
-        try:
-            result = interpreter.load(number)
-        finally:
-            self._loading = None
-        used = set() if type(result) is tuple else {s.number for s in library.functions.values()}
-        for given in self._handles:
-            if given not in used:
-                interpreter.forget(given)
-        if type(result) is tuple:
-            interpreter.collect()  # it may have used up the memory
-            raise ReplyError(b"ERR Error registering functions: " + result[0])
-        if not library.functions:
-            raise ReplyError(b"ERR No functions registered")
-        return library
-
-    def register_function(self, arguments: list[Any]) -> Value:
-        """Add a function to the library that is being loaded (``redis.register_function``)."""
-        library = self._loading
-        interpreter = self.interpreter
-        if library is None or interpreter is None:  # a function has kept it in a local variable
-            return _error(b"redis.register_function can only be called on FUNCTION LOAD command")
-        self._handles += find_functions(arguments)
-        given = read_registration(arguments)
-        if isinstance(given, bytes):
-            return _error(given)
-        name, callback, flags, description = given
-        if NAME.match(name) is None:
-            return _error(b"Library names " + NAME_RULE)  # sic, as in Redis
-        if name in library.functions:
-            return _error(b"Function already exists in the library")
-        library.functions[name] = Script(interpreter, callback, name, flags, is_function=True)
-        library.descriptions[name] = description
-        return None
 
     def _add(self, library: Library, replacing: bool = False) -> None:
         """Add a compiled library. Raises ReplyError if a name is taken."""
@@ -275,7 +194,10 @@ class Functions(Component):
                 raise ReplyError(b"ERR Unknown option given: " + cut_at_nul(word))
             replacing = True
         self._synchronize()
-        library = self._compile(argv[-1], is_replayed=ctx.is_replaying, is_new=not replacing)
+        name, _ = parse_library_shebang(argv[-1])
+        if not replacing and name in self.libraries:
+            raise ReplyError(b"ERR Library '%b' already exists" % name)
+        library = self._compiler.compile(argv[-1], is_replayed=ctx.is_replaying)
         self._add(library, replacing)
         self._record()
         return library.name
@@ -395,7 +317,9 @@ class Functions(Component):
             self._forget_all()
         try:
             for text in texts:
-                self._add(self._compile(text, is_replayed=ctx.is_replaying), policy == b"replace")
+                self._add(
+                    self._compiler.compile(text, is_replayed=ctx.is_replaying), policy == b"replace"
+                )
         except ReplyError:
             self._compiled = []
             self.engine.keyspace.libraries = [*before]
@@ -464,7 +388,7 @@ class Functions(Component):
         self._synchronize()
         script = self.functions.get(argv[1].lower())
         if script is None:
-            raise ReplyError(b"ERR Function not found")
+            raise ReplyError(NO_FUNCTION)
         count = script_key_count(argv, b"ERR Bad number of keys provided")
         return self._runner.start(
             ctx, argv, script, argv[3 : 3 + count], argv[3 + count :], read_only
@@ -499,10 +423,6 @@ class Functions(Component):
         return self._call(ctx, argv, read_only=True)
 
 
-def _error(text: bytes) -> Value:
-    return {b"err": b"ERR " + text}
-
-
 def _by_lower_name(library: Library | None) -> dict[bytes, Script]:
     """Return a library's functions by name in lower case: calls ignore the case."""
     if library is None:
@@ -524,110 +444,3 @@ def describe(library: Library, with_code: bool) -> Reply:
     ]
     fields = [b"library_name", library.name, b"engine", b"LUA", b"functions", functions]
     return Map([*fields, b"library_code", library.text] if with_code else fields)
-
-
-def parse_library_shebang(text: bytes) -> tuple[bytes, bytes]:
-    """Return the name in a library's first line, and the library with that line empty.
-
-    Raises ReplyError.
-    """
-    line, newline, rest = text.partition(b"\n")
-    if not line.startswith(b"#!"):
-        raise ReplyError(b"ERR Missing library metadata")
-    words = split_words(line)
-    if not newline or not words:
-        raise ReplyError(b"ERR Invalid library metadata")
-    name: bytes | None = None
-    for word in words[1:]:
-        if not word.lower().startswith(b"name="):
-            raise ReplyError(b"ERR Invalid metadata value given: " + cut_at_nul(word))
-        if name is not None:
-            raise ReplyError(b"ERR Invalid metadata value, name argument was given multiple times")
-        name = word[5:]
-    if name is None:
-        raise ReplyError(b"ERR Library name was not given")
-    if words[0].lower() != b"#!lua":
-        raise ReplyError(b"ERR Engine '%b' not found" % words[0][2:])
-    if NAME.match(name) is None:
-        raise ReplyError(b"ERR Library names " + NAME_RULE)
-    return name, newline + rest
-
-
-def find_functions(arguments: Iterable[Any]) -> list[int]:
-    """Return the functions among the arguments of a registering function, and in their tables."""
-    found: list[int] = []
-    for argument in arguments:
-        if type(argument) is int:
-            found.append(argument)
-        elif type(argument) is dict:
-            found += find_functions([*argument, *argument.values()])
-    return found
-
-
-Registration = tuple[bytes, int, int, bytes | None]
-
-
-def read_registration(arguments: Sequence[Any]) -> Registration | bytes:
-    """Return the name, callback, flags and description that ``register_function`` has been given.
-
-    Return the text of an error instead if there is one.
-    """
-    if not 1 <= len(arguments) <= 2:
-        return b"wrong number of arguments to redis.register_function"
-    if len(arguments) == 2:
-        name, callback = as_text(arguments[0]), arguments[1]
-        if name is None:
-            return b"first argument to redis.register_function must be a string"
-        if type(callback) is not int:
-            return b"second argument to redis.register_function must be a function"
-        return name, callback, 0, None
-    fields = arguments[0]
-    if type(fields) is dict:
-        for field in (b"function_name", b"description"):
-            if field in fields:
-                fields[field] = as_text(fields[field])
-    else:
-        return (
-            b"calling redis.register_function with a single argument is only applicable to Lua "
-            b"table (representing named arguments)."
-        )
-    for field, (kind, rule) in FIELDS.items():
-        if field in fields and type(fields[field]) is not kind:
-            return rule
-    if not fields.keys() <= FIELDS.keys():
-        return b"unknown argument given to redis.register_function"
-    if b"function_name" not in fields:
-        return b"redis.register_function must get a function name argument"
-    if b"callback" not in fields:
-        return b"redis.register_function must get a callback argument"
-    flags = 0
-    given = fields.get(b"flags", {})
-    number = 1.0
-    while number in given:  # the first gap ends the list
-        flag = FLAGS.get(given[number])
-        if flag is None:
-            return b"unknown flag given"
-        flags |= flag
-        number += 1
-    return fields[b"function_name"], fields[b"callback"], flags, fields.get(b"description")
-
-
-# The fields of a table given to `register_function`: the type and the error if it is another one.
-FIELDS: Final[dict[bytes, tuple[type, bytes]]] = {
-    b"function_name": (
-        bytes,
-        b"function_name argument given to redis.register_function must be a string",
-    ),
-    b"description": (
-        bytes,
-        b"description argument given to redis.register_function must be a string",
-    ),
-    b"callback": (
-        int,
-        b"callback argument given to redis.register_function must be a function",
-    ),
-    b"flags": (
-        dict,
-        b"flags argument to redis.register_function must be a table representing function flags",
-    ),
-}

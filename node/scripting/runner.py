@@ -285,23 +285,36 @@ class Runner:
 
     # Commands that scripts call.
 
-    def call(self, argv: list[Any]) -> Value:
-        """Execute a command for ``redis.call`` and ``redis.pcall``."""
-        engine = self.engine
-        run = self.run
-        if run is None:
+    def find_command(self, argv: list[Any]) -> Command | Value:
+        """Return the command that a script calls, or the error for the script."""
+        if self.run is None:
             return {b"err": b"ERR redis.call/pcall can only be called inside a script invocation"}
         if not argv or None in argv:
             if argv:
                 return {b"err": b"ERR Lua redis lib command arguments must be strings or integers"}
             return {b"err": b"ERR Please specify at least one argument for this redis lib call"}
-        command = engine.table.find(argv)
+        command = self.engine.table.find(argv)
         if type(command) is not Command:
             return self._reject(None, b"ERR Unknown Redis command called from script")
         if not command.accepts(len(argv)):
             return self._reject(
                 command, b"ERR Wrong number of args calling Redis command from script"
             )
+        return command
+
+    def may_call(self, command: Command, argv: list[bytes]) -> bool:
+        """Return whether the user of the running script may execute a request."""
+        client = self.client
+        return not client.gate or client.user.check(command, argv, client.db.index) is None
+
+    def call(self, argv: list[Any]) -> Value:
+        """Execute a command for ``redis.call`` and ``redis.pcall``."""
+        engine = self.engine
+        run = self.run
+        command = self.find_command(argv)
+        if type(command) is not Command:
+            return command
+        assert run is not None
         flags = command.flags
         client = self.client
         if flags & NOSCRIPT:
@@ -389,7 +402,7 @@ class Runner:
             for beginning, replacement in REROUTED:
                 if text.startswith(beginning):
                     return replacement
-            return NOT_LOCAL
+            return NOT_LOCAL + _suggest_hash_tag(argv) if run.caller.is_proxy else NOT_LOCAL
         if run.script.flags is not None and not run.script.flags & ALLOW_CROSS_SLOT:
             for position in command.key_positions(argv):
                 slot = cluster.find_slot(argv[position])
@@ -457,6 +470,16 @@ def describe_busy(script: Script) -> Error:
     kind = b"FUNCTION" if script.is_function else b"SCRIPT"
     return Error(
         b"BUSY Redis is busy running a script. You can only call %b KILL or SHUTDOWN NOSAVE." % kind
+    )
+
+
+def _suggest_hash_tag(argv: list[bytes]) -> bytes:
+    """Return the remedy for a router's client, whose script has called this for a foreign key."""
+    key = argv[min(1, len(argv) - 1)][:64]
+    prefix = key.partition(b":")[0].strip(b"{}")
+    return (
+        b". Declare the key '%b', or give all keys of the script one hash tag, such as the prefix "
+        b"'{%b}'." % (key, prefix)
     )
 
 

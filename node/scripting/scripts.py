@@ -207,6 +207,16 @@ class Scripts(Component):
         self.texts = {}
         self._evaluated = {}
 
+    def find_source(self, word: bytes, is_digest: bool) -> bytes:
+        """Return the text that EVAL or EVALSHA names with this word. Raises ReplyError."""
+        if not is_digest:
+            self.find(word)
+            return word
+        text = self.texts.get(word.lower())
+        if text is None:
+            raise ReplyError(NO_SCRIPT)
+        return text
+
     def _compile(self, text: bytes, digest: bytes) -> Script:
         flags, body = parse_script_shebang(text)
         if self.interpreter is None:
@@ -374,10 +384,7 @@ class Scripts(Component):
     )
     def show(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the text of a script, as Valkey does."""
-        text = self.texts.get(argv[2].lower())
-        if text is None:
-            raise ReplyError(NO_SCRIPT)
-        return text
+        return self.find_source(argv[2], True)
 
     @GROUP.command(
         "script|debug",

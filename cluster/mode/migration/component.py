@@ -353,12 +353,18 @@ class SlotMigration(Component, MigrationDriver):
         return limit < 0 or export.held_size + export.replica.unsent <= limit
 
     def _is_changing(self, slots: int) -> bool:
-        """Return whether a FLUSHSLOT or a MIGRATE that has begun will delete keys of the slots.
+        """Return whether something that has begun will change the slots.
 
         A pause stops only requests that have not begun.
         """
-        busy = [key_slot(key) for key in self._migrate.migrating_keys()]
-        return any(slots >> slot & 1 for slot in busy + self._cluster.contents.flushing_slots)
+        if self._cluster.transactions.participant.is_using(slots):
+            return True
+        return any(slots >> slot & 1 for slot in self.list_shrinking_slots())
+
+    def list_shrinking_slots(self) -> list[int]:
+        """Return the slots from which a FLUSHSLOT or a MIGRATE that has begun will delete keys."""
+        slots = [key_slot(key) for key in self._migrate.migrating_keys()]
+        return slots + self._cluster.contents.flushing_slots
 
     def pause(self, slots: int) -> None:
         self._pause.set(slots)

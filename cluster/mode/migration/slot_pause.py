@@ -64,5 +64,6 @@ class SlotPause:
             return True
         slot = self._redirector.find_slot(command, argv)
         if slot < 0:
-            return command.flags & WRITE != 0
+            # A transaction gets no locks on slots that are leaving.
+            return command.flags & WRITE != 0 and command.name != b"cluster|transaction"
         return self.slots >> slot & 1 != 0

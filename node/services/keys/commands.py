@@ -371,7 +371,7 @@ def random_key_command(ctx: Session, argv: list[bytes]) -> Reply:
         # A look-up deletes an expired key, except on a replica. There may be no other keys there,
         # so after many tries an expired one is returned.
         tries -= 1
-        if tries <= 0 and not db.keyspace.expiring:
+        if tries <= 0 and not db.may_expire(name):
             return name
 
 

@@ -204,7 +204,7 @@ class Expiration(Component):
             key, deadline, _ = table.expiring_key(position)
             assert deadline is not None
             if deadline <= now:
-                if db.is_hidden(key):
+                if db.is_protected(key):
                     continue
                 db.expire(key)
                 expired += is_random

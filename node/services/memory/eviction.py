@@ -288,7 +288,7 @@ class Eviction(Component):
                     key = notes[0][0] if notes else None
                 else:
                     key = random_key(db)
-                if key is not None:
+                if key is not None and not db.is_protected(key):
                     return db, key
             return None
         # Start with another database each time, since the pool may be full before the last one.
@@ -300,7 +300,8 @@ class Eviction(Component):
             best = self._pool.pop()
             db, key = best.db, best.key
             if key in db.table and (not self._volatile or db.deadline(key) is not None):
-                return db, key
+                if not db.is_protected(key):
+                    return db, key
         return None
 
     def _fill_pool(self, db: Database) -> None:

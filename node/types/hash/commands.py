@@ -49,7 +49,7 @@ def expire_fields_if_needed(
     expired = [field for field in dict.fromkeys(fields) if value.is_expired(field, now)]
     if not expired:
         return value
-    if keyspace.expiring or writing:
+    if writing or db.may_expire(name):
         delete_expired(db, name, value, expired)
         return value
     visible = Hash(keyspace.limits)
@@ -66,7 +66,7 @@ def _without_expired(db: Database, name: bytes, value: Hash) -> Hash:
     now = keyspace.now
     if value.min_deadline > now or keyspace.expiry_inhibitors & EXPIRED_KEYS_VISIBLE:
         return value
-    if keyspace.expiring:
+    if db.may_expire(name):
         delete_expired(db, name, value, value.expired_fields(now, MAX_LAZY_EXPIRED_FIELDS))
     return value if value.min_deadline > now else value.without_expired(now)
 

@@ -51,12 +51,12 @@ class ExpiringHashes(ValueIndex):
     def expire(self, db: Database, is_time_up: Callable[[], bool]) -> bool:
         """Delete expired fields, earliest first. Return True if the time budget ran out."""
         now = db.keyspace.now
-        skipped = 0  # hashes that are still hidden from clients
+        skipped = 0  # hashes that are still hidden from clients, or pinned
         while skipped < len(self.keys):
             ((min_deadline, key),) = self.keys.range(skipped, skipped + 1)
             if min_deadline > now:
                 return False
-            if db.is_hidden(key):
+            if db.is_protected(key):
                 skipped += 1
                 continue
             value = db.stored(key)

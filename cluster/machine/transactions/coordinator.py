@@ -1,0 +1,407 @@
+"""A router's side of a transaction over several slots. It keeps nothing that must survive it.
+
+**Locks** are first tried at all shards at once. If one is not free, the attempt is aborted, and the
+next one waits for them, shard by shard in a fixed order. A lock that turns out to be needed later
+is only tried, and is known to the next attempt. So no cycle of waiting transactions can form.
+
+**The commit** begins when all locks are held:
+
+1. Shards that were only read release their locks, which shows that they still had them. All that
+   are changed but the decider are prepared.
+2. The decider commits.
+3. The prepared shards commit.
+
+A part can be prepared along with its first locks, and a transaction within one shard needs one
+request. So MULTI over two shards takes three round trips, and MGET two.
+"""
+
+from __future__ import annotations
+
+from typing import Final, Protocol
+
+from sentrio.cluster.machine.transactions.locks import WHOLE_SHARD, Locks
+from sentrio.cluster.machine.transactions.messages import (
+    COMMIT,
+    CONTEXT,
+    DEFER,
+    DONE,
+    GIVE,
+    KEEP,
+    LOCKED,
+    MORE,
+    PREPARE,
+    REFUSED,
+    RELEASE,
+    SLOT_COUNT,
+    TRY,
+    USE,
+    WAIT,
+    StepRefused,
+    add_step,
+    make_request,
+    split_response,
+)
+from sentrio.cluster.machine.transactions.steps import (
+    COMMITTING,
+    PINNED,
+    Execution,
+    Message,
+    Round,
+    Rounds,
+    Step,
+    StepContext,
+)
+from sentrio.node.protocol.replies import ERROR
+
+# Errors with which a node refuses a whole request, and that no other attempt would avoid.
+REFUSALS: Final = (b"-NOSYNCREPLICAS ", b"-NOREPLICAS ", b"-MISCONF ", b"-BUSY ")
+# Those of a node that does not know the protocol, or does not let the router use it.
+UNSUPPORTED: Final = (b"-ERR unknown subcommand", b"-NOPERM ", b"-NOAUTH ", b"-WRONGPASS ")
+# Those that show that a COMMIT was not executed.
+NOT_COMMITTED: Final = (b"-CLUSTERDOWN ", b"-LOADING ", b"-MASTERDOWN ", b"-READONLY ")
+UNDECIDED: Final = (
+    b"-UNCONFIRMED The reply of the shard that decides the transaction was lost. All of it takes "
+    b"effect, or none.\r\n"
+)
+INCOMPLETE: Final = (
+    b"-UNCONFIRMED The transaction was committed, but a shard has not confirmed its part. It "
+    b"completes that when it can.\r\n"
+)
+
+
+class AttemptFailed(Exception):
+    """Nothing has changed, and another attempt may succeed.
+
+    ``is_conflict``: a lock was not free. Otherwise a shard was not available.
+    """
+
+    def __init__(self, is_conflict: bool) -> None:
+        super().__init__(is_conflict)
+        self.is_conflict = is_conflict
+
+
+class CannotTakePart(Exception):
+    """Nothing has changed, and ``node`` has answered with ``wire``, one of UNSUPPORTED."""
+
+    def __init__(self, node: object, wire: bytes) -> None:
+        super().__init__(wire)
+        self.node = node
+        self.wire = wire
+
+
+class OutcomeUnknown(Exception):
+    """The transaction may have been committed. ``wire`` is the error for the client."""
+
+    def __init__(self, wire: bytes) -> None:
+        super().__init__(wire)
+        self.wire = wire
+
+
+class CoordinatorDriver(Protocol):
+    """What a coordinator needs of its router. Nodes are opaque and hashable."""
+
+    def find_master(self, slot: int) -> object:
+        """Return the node that serves a slot. Raises AttemptFailed or CannotTakePart."""
+
+    def rank(self, node: object) -> str:
+        """Return a node's place in the order of locking, which is the same at all routers."""
+
+    def count_slots(self, node: object) -> int:
+        """Return how many slots a node owns."""
+
+    def forget(self, node: object, txid: bytes) -> None:
+        """Tell a decider, at some time, that all shards have committed a transaction."""
+
+
+class KnownLocks:
+    """The locks that the attempts of a request have asked for. A shard is named by any slot."""
+
+    __slots__ = ("slots", "shards")
+
+    def __init__(self) -> None:
+        self.slots: Locks = {}
+        self.shards: Locks = {}
+
+
+class _Shard:
+    """The state of an attempt at one participant."""
+
+    __slots__ = (
+        "node",
+        "slot",
+        "locks",
+        "missing",
+        "steps",
+        "sent",
+        "deferred",
+        "is_changed",
+        "is_open",
+        "is_prepared",
+    )
+
+    def __init__(self, node: object, slot: int) -> None:
+        self.node = node
+        self.slot = slot  # by which others find the shard. It is locked
+        self.locks: Locks = {}
+        self.missing: Locks = {}  # those not requested yet
+        self.steps: list[Step] = []  # for the next request
+        self.sent: list[Step] = []  # those that the last request must answer
+        self.deferred: list[Step] = []  # those that the commit answers
+        self.is_changed = False
+        self.is_open = False  # it may have a part of the transaction
+        self.is_prepared = False  # that part may be prepared
+
+
+class Coordinator(Execution):
+    """One attempt. ``txid`` is unique, and ``tokens`` has the last fencing token of each node.
+
+    After any exception, the caller must send the messages of :meth:`abort`.
+    """
+
+    def __init__(
+        self,
+        context: StepContext,
+        driver: CoordinatorDriver,
+        txid: bytes,
+        known: KnownLocks,
+        tokens: dict[object, bytes],
+    ) -> None:
+        super().__init__(context)
+        self.is_atomic = True
+        self.txid = txid
+        self.shards: dict[object, _Shard] = {}  # by node
+        self._driver = driver
+        self._known = known
+        self._tokens = tokens
+        self._by_slot: dict[int, _Shard] = {}  # so that a change of the slot map does not matter
+        self._may_be_committed = False
+
+    # Locks.
+
+    def _find_shard(self, slot: int) -> _Shard:
+        shard = self._by_slot.get(slot)
+        if shard is None:
+            node = self._driver.find_master(slot)
+            shard = self.shards.get(node)
+            if shard is None:
+                shard = self.shards[node] = _Shard(node, slot)
+                _want(shard, slot, False)
+            self._by_slot[slot] = shard
+        return shard
+
+    def group(self, slot: int) -> object:
+        return self._find_shard(slot)
+
+    def find_any_slot(self) -> int:
+        for shard in self.shards.values():
+            return shard.slot
+        return self.home_slot
+
+    def list_open_nodes(self) -> list[object]:
+        """Return the nodes that may have a part of the transaction."""
+        return [shard.node for shard in self.shards.values() if shard.is_open]
+
+    def lock(self, slot: int, is_exclusive: bool) -> None:
+        _merge(self._known.slots, slot, is_exclusive)
+        _want(self._find_shard(slot), slot, is_exclusive)
+
+    def lock_shard(self, slot: int, is_exclusive: bool) -> None:
+        _merge(self._known.shards, slot, is_exclusive)
+        _want(self._find_shard(slot), WHOLE_SHARD, is_exclusive)
+
+    def wait_for_locks(self) -> Rounds:
+        """Acquire the locks of earlier attempts, waiting for those that are not free."""
+        for slot, is_exclusive in list(self._known.slots.items()):
+            self.lock(slot, is_exclusive)
+        for slot, is_exclusive in list(self._known.shards.items()):
+            self.lock_shard(slot, is_exclusive)
+        for node in sorted(self.shards, key=self._driver.rank):
+            shard = self.shards[node]
+            message = self._make_message(shard, KEEP, [], WAIT)
+            yield [message]
+            self._check(shard, message)
+
+    # Steps.
+
+    def run(self, steps: list[Step]) -> Rounds:
+        if self.deferred:
+            self._advance_deferred(steps)
+        for step in steps:
+            self._assign(step)
+        shards = [shard for shard in self.shards.values() if shard.steps or shard.missing]
+        yield from self._exchange(shards, [self._make_message(each, KEEP, []) for each in shards])
+
+    def _advance_deferred(self, steps: list[Step]) -> None:
+        """Send the deferred steps that must precede these."""
+        slots = {slot for step in steps for slot in step.slots}
+        is_global = any(step.is_global for step in [*steps, *self.deferred])
+        early: list[Step] = []
+        remaining: list[Step] = []
+        for step in reversed(self.deferred):
+            if is_global or not slots.isdisjoint(step.slots):
+                slots.update(step.slots)
+                early.append(step)
+            else:
+                remaining.append(step)
+        self.deferred = remaining[::-1]
+        for step in reversed(early):
+            self._assign(step)
+
+    def _assign(self, step: Step) -> None:
+        shard = self._find_shard(step.slots[0])
+        shard.steps.append(step)
+        shard.is_changed |= step.is_write
+
+    # The commit.
+
+    def commit(self) -> Rounds:
+        for step in self.deferred:
+            self._assign(step)
+        self.deferred = []
+        shards = list(self.shards.values())
+        changed = [shard for shard in shards if shard.is_changed]
+        for shard in changed:
+            for step in shard.steps:
+                step.kind = DEFER
+        decider = changed[-1] if changed else None
+        if len(shards) > 1 and any(shard.missing for shard in shards):
+            yield from self._lock_rest(shards, decider)
+        others = [shard for shard in shards if shard is not decider and not shard.is_prepared]
+        if others:
+            yield from self._exchange(others, [self._make_vote(each, decider) for each in others])
+        if decider is not None:
+            yield from self._decide(decider, changed[:-1])
+
+    def _lock_rest(self, shards: list[_Shard], decider: _Shard | None) -> Rounds:
+        """Acquire the missing locks, and prepare parts at once if that is safe."""
+        token = b"" if decider is None or decider.is_open else self._tokens.get(decider.node, b"")
+        may_prepare = decider is not None and (decider.is_open or bool(token))
+        asked: list[_Shard] = []
+        messages: Round = []
+        for shard in shards:
+            if may_prepare and shard.is_changed and shard is not decider:
+                asked.append(shard)
+                messages.append(self._make_vote(shard, decider))
+            elif shard.missing:
+                asked.append(shard)
+                messages.append(self._make_message(shard, KEEP, []))
+        yield from self._exchange(asked, messages)
+        if decider is not None and token and any(shard.is_prepared for shard in shards):
+            if self._tokens[decider.node] != token:
+                raise AttemptFailed(True)  # a prepared shard may have asked too early, and aborted
+
+    def _make_vote(self, shard: _Shard, decider: _Shard | None) -> Message:
+        if decider is None or not shard.is_changed:
+            return self._make_message(shard, RELEASE, [])
+        shard.is_prepared = True
+        return self._make_message(shard, PREPARE, [decider.slot])
+
+    def _decide(self, decider: _Shard, prepared: list[_Shard]) -> Rounds:
+        slots = [shard.slot for shard in [decider, *prepared]] if prepared else []
+        message = self._make_message(decider, COMMIT, slots)
+        self._may_be_committed = True
+        yield [message]
+        wire = message.reply
+        if wire[0] == ERROR and not wire.startswith((*NOT_COMMITTED, *UNSUPPORTED, *REFUSALS)):
+            raise OutcomeUnknown(UNDECIDED)
+        self._may_be_committed = False
+        self._check(decider, message)
+        self._may_be_committed = True
+        if not prepared:
+            return
+        messages = [self._make_message(shard, COMMIT, []) for shard in prepared]
+        yield messages
+        for shard, each in zip(prepared, messages, strict=True):
+            if not each.reply.startswith(DONE, each.reply.find(b"\n") + 1):
+                raise OutcomeUnknown(INCOMPLETE)
+            self._check(shard, each)
+        self._driver.forget(decider.node, self.txid)
+
+    def abort(self) -> Round:
+        messages: Round = []
+        for shard in self.shards.values():
+            # If the outcome is unknown, the prepared shards find it out themselves.
+            if shard.is_open and not (shard.is_prepared and self._may_be_committed):
+                argv = make_request(self.txid, MORE, {}, RELEASE, [], shard.is_prepared)
+                messages.append(Message(PINNED, shard.node, shard.slot, argv))
+        return messages
+
+    # Messages.
+
+    def _make_message(
+        self, shard: _Shard, ending: bytes, slots: list[int], first_mode: bytes = TRY
+    ) -> Message:
+        mode = MORE if shard.is_open else first_mode
+        argv = make_request(
+            self.txid, mode, shard.missing, ending, slots, ending in (PREPARE, COMMIT)
+        )
+        if WHOLE_SHARD in shard.missing:
+            add_step(argv, SLOT_COUNT, [b"%d" % self._driver.count_slots(shard.node)])
+        context: list[bytes] = []
+        shard.sent = []
+        for step in shard.steps:
+            words = step.context.words if step.is_checked else step.context.unchecked_words
+            if words is not context:
+                context = words
+                add_step(argv, CONTEXT, words)
+            add_step(argv, step.kind, step.argv)
+            if step.kind == DEFER:
+                shard.deferred.append(step)
+            elif step.kind not in (GIVE, USE):
+                shard.sent.append(step)
+        if ending == COMMIT:
+            shard.sent += shard.deferred
+        shard.steps = []
+        shard.missing = {}
+        shard.is_open = True
+        return Message(COMMITTING if ending == COMMIT else PINNED, shard.node, shard.slot, argv)
+
+    def _exchange(self, shards: list[_Shard], messages: Round) -> Rounds:
+        if messages:
+            yield messages
+        refusal: StepRefused | None = None
+        for shard, message in zip(shards, messages, strict=True):
+            try:
+                self._check(shard, message)
+            except StepRefused as error:
+                refusal = refusal or error  # a script may go on, so other failures come first
+        if refusal is not None:
+            raise refusal
+
+    def _check(self, shard: _Shard, message: Message) -> None:
+        """Give the steps their replies, or raise the exception for a request that has failed."""
+        wire = message.reply
+        if wire[0] == ERROR:
+            if wire.startswith(UNSUPPORTED):
+                raise CannotTakePart(shard.node, wire)
+            if wire.startswith((*REFUSALS, b"-ERR ")):
+                raise StepRefused(wire)
+            raise AttemptFailed(False)
+        items = split_response(wire)
+        status = items[0]
+        self._tokens[shard.node] = items[1]
+        if status == REFUSED:
+            raise StepRefused(items[-1])
+        if status != DONE:
+            raise AttemptFailed(status == LOCKED)
+        at = 2
+        for step in shard.sent:
+            step.reply = items[at]
+            step.origin = message.origin
+            at += 1
+        if message.argv[6] in (RELEASE, COMMIT):
+            shard.is_open = False
+
+
+def _want(shard: _Shard, slot: int, is_exclusive: bool) -> None:
+    if _merge(shard.locks, slot, is_exclusive):
+        shard.missing[slot] = is_exclusive
+
+
+def _merge(locks: Locks, slot: int, is_exclusive: bool) -> bool:
+    """Add a lock to a set. Return whether the set lacked it."""
+    had = locks.get(slot)
+    if had is not None and (had or not is_exclusive):
+        return False
+    locks[slot] = is_exclusive
+    return True

@@ -1,0 +1,149 @@
+"""A master's locks on slots, shared or exclusive.
+
+Transactions hold locks. An ordinary request holds none, since it runs in one step, but waits while
+a lock conflicts with it. Neither kind starves the other:
+
+- Transactions that wait are granted their locks in the order of arrival, each all at once.
+- A waiting request *reserves* its slot, which keeps new transactions out until it has run.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.node.protocol.slots import SLOTS
+
+WHOLE_SHARD: Final = SLOTS
+"""Stands for all slots of the shard at once."""
+
+Locks = dict[int, bool]
+"""Slots, each with whether its lock is exclusive."""
+
+
+class SlotLocks:
+    """The locks that transactions hold or wait for. A transaction is known by its ID.
+
+    >>> locks = SlotLocks()
+    >>> locks.acquire(b"reader", {7: False}), locks.acquire(b"writer", {7: True, 8: True})
+    (True, False)
+    >>> locks.enqueue(b"writer", {7: True, 8: True})
+    >>> locks.release(b"reader")
+    >>> locks.grant()
+    [b'writer']
+    """
+
+    __slots__ = ("held", "waiting", "_holders", "_queued", "_reserved")
+
+    def __init__(self) -> None:
+        self.held: dict[bytes, Locks] = {}  # by transaction
+        self.waiting: dict[bytes, Locks] = {}  # the same, in the order of arrival
+        self._holders: dict[int, dict[bytes, bool]] = {}  # `held` by slot; no entry is empty
+        # How many transactions, and how many ordinary requests, wait for each slot; never 0.
+        self._queued: dict[int, int] = {}
+        self._reserved: dict[int, int] = {}
+
+    def find_holder(self, slot: int, is_exclusive: bool, asker: bytes = b"") -> bytes:
+        """Return a transaction other than ``asker`` whose lock conflicts with this one, or b""."""
+        holders = self._holders
+        if slot != WHOLE_SHARD:
+            found = _find_conflict(holders.get(slot), is_exclusive, asker)
+            return found or _find_conflict(holders.get(WHOLE_SHARD), is_exclusive, asker)
+        for each in holders.values():
+            found = _find_conflict(each, is_exclusive, asker)
+            if found:
+                return found
+        return b""
+
+    def is_any_held(self, slots: int) -> bool:
+        """Return whether a transaction holds a lock on any of these slots, as bits."""
+        return any(slot == WHOLE_SHARD or slots >> slot & 1 for slot in self._holders)
+
+    def acquire(self, txid: bytes, locks: Locks) -> bool:
+        """Take all these locks or none. Return whether they were free.
+
+        A transaction that already holds locks goes ahead of all that wait, as they may wait for it.
+        """
+        if txid not in self.held and (_meets(locks, self._queued) or _meets(locks, self._reserved)):
+            return False
+        if not self._are_free(txid, locks):
+            return False
+        self._take(txid, locks)
+        return True
+
+    def enqueue(self, txid: bytes, locks: Locks) -> None:
+        """Let a transaction without locks wait for these, until :meth:`grant` returns it."""
+        self.waiting[txid] = locks
+        for slot in locks:
+            _count(self._queued, slot, 1)
+
+    def release(self, txid: bytes) -> None:
+        """Give up a transaction's locks, or its place in the queue."""
+        self._dequeue(txid)
+        locks = self.held.pop(txid, None)
+        if locks is not None:
+            for slot in locks:
+                holders = self._holders[slot]
+                del holders[txid]
+                if not holders:
+                    del self._holders[slot]
+
+    def grant(self) -> list[bytes]:
+        """Give waiting transactions their locks where possible, and return those."""
+        granted: list[bytes] = []
+        taken = self._reserved.copy()  # by those ahead in the queue
+        for txid, locks in list(self.waiting.items()):
+            if not _meets(locks, taken) and self._are_free(txid, locks):
+                self._dequeue(txid)
+                self._take(txid, locks)
+                granted.append(txid)
+            else:
+                for slot in locks:
+                    taken[slot] = 1
+        return granted
+
+    def reserve(self, slot: int) -> None:
+        """Keep new transactions away from a slot for which an ordinary request waits."""
+        _count(self._reserved, slot, 1)
+
+    def unreserve(self, slot: int) -> None:
+        """Undo one call of :meth:`reserve`."""
+        _count(self._reserved, slot, -1)
+
+    def _are_free(self, txid: bytes, locks: Locks) -> bool:
+        for slot, is_exclusive in locks.items():
+            if self.find_holder(slot, is_exclusive, txid):
+                return False
+        return True
+
+    def _take(self, txid: bytes, locks: Locks) -> None:
+        held = self.held.setdefault(txid, {})
+        for slot, is_exclusive in locks.items():
+            held[slot] = is_exclusive or held.get(slot, False)
+            self._holders.setdefault(slot, {})[txid] = held[slot]
+
+    def _dequeue(self, txid: bytes) -> None:
+        locks = self.waiting.pop(txid, None)
+        if locks is not None:
+            for slot in locks:
+                _count(self._queued, slot, -1)
+
+
+def _find_conflict(holders: dict[bytes, bool] | None, is_exclusive: bool, asker: bytes) -> bytes:
+    if holders is not None:
+        for txid, is_theirs_exclusive in holders.items():
+            if txid != asker:
+                # An exclusive holder is the only one, so the first other holder decides.
+                return txid if is_exclusive or is_theirs_exclusive else b""
+    return b""
+
+
+def _meets(locks: Locks, slots: dict[int, int]) -> bool:
+    if not slots:
+        return False
+    return WHOLE_SHARD in slots or WHOLE_SHARD in locks or not slots.keys().isdisjoint(locks)
+
+
+def _count(counts: dict[int, int], slot: int, change: int) -> None:
+    counts[slot] = counts.get(slot, 0) + change
+    if not counts[slot]:
+        del counts[slot]

@@ -1,0 +1,159 @@
+"""What a coordinator and a participant send each other.
+
+A request locks slots, executes steps, and may end the transaction, in that order::
+
+    CLUSTER TRANSACTION <id> <mode> <shared slots> <exclusive slots> <ending> <its slots> <step> ...
+
+Lists of slots are numbers with spaces between them. A step is its kind, the number of its words,
+and these. ``TRANSACTION_RO`` is the same for requests that log nothing.
+
+The reply is an array: a status, the participant's fencing token, and the replies of the steps in
+the client's protocol. After COMMIT, those of all deferred steps follow.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.cluster.machine.transactions.locks import WHOLE_SHARD, Locks
+from sentrio.node.protocol.replies import ReplySplitter
+
+# Modes.
+TRY: Final = b"TRY"  # the transaction's first request here. It fails if a lock is not free
+WAIT: Final = b"WAIT"  # the same, but it is queued, and must be sent again after a push message
+MORE: Final = b"MORE"  # a later request. It fails if a further lock is not free
+
+# Endings.
+KEEP: Final = b"KEEP"
+RELEASE: Final = b"RELEASE"  # discard the changes, and release the locks
+PREPARE: Final = b"PREPARE"  # log the changes. Its slot is one of the deciding shard
+COMMIT: Final = b"COMMIT"  # at that shard, its slots are that one and one of each prepared shard
+
+# Steps that have no reply.
+CONTEXT: Final = b"AS"  # database and protocol of the next steps; user and password, if checked
+SLOT_COUNT: Final = b"SLOTS"  # how many slots the coordinator thinks the shard has
+GIVE: Final = b"GIVE"  # another shard's key for the next APPLY, and the chunks of its FETCH
+USE: Final = b"USE"  # keys of this shard that the next APPLY reads without naming them
+# Steps with a reply.
+CHECK: Final = b"CHECK"  # a command's rights. Replies as it does without data, or with its script
+READ: Final = b"READ"  # a command that changes nothing
+WRITE: Final = b"WRITE"  # a command for one slot, executed on copies of its keys
+FETCH: Final = b"FETCH"  # a key's deadline and value, or null
+APPLY: Final = b"APPLY"  # a command for several slots. Only its changes to this shard's keys count
+DEFER: Final = b"DEFER"  # a command that is executed at the commit
+
+# Statuses.
+DONE: Final = b"+DONE\r\n"
+QUEUED: Final = b"+QUEUED\r\n"
+LOCKED: Final = b"+LOCKED\r\n"  # a lock is not free
+UNAVAILABLE: Final = b"+UNAVAILABLE\r\n"  # the node does not serve a slot, or not at the moment
+LOST: Final = b"+LOST\r\n"  # it does not know the transaction, or has aborted it
+REFUSED: Final = b"+REFUSED\r\n"  # a step may not run. Its error follows the earlier replies
+
+# Answers to CLUSTER TRANSACTION_STATUS, by which participants ask each other.
+IS_PREPARED: Final = "prepared"
+IS_COMMITTED: Final = "committed"
+IS_ABSENT: Final = "absent"  # it has ended, or will never commit here
+IS_ELSEWHERE: Final = "elsewhere"  # the node cannot answer for that slot
+
+GRANTED: Final = b">2\r\n+granted\r\n+"  # the push message, followed by the ID and CRLF
+FIRST_STEP: Final = 8  # in a request's arguments
+
+
+class StepRefused(Exception):
+    """A step may not run, for the reason in ``wire``, an encoded error."""
+
+    def __init__(self, wire: bytes) -> None:
+        super().__init__(wire)
+        self.wire = wire
+
+
+class TransactionRequest:
+    """A parsed request. ``steps`` has the kind and the words of each step."""
+
+    __slots__ = ("txid", "mode", "locks", "ending", "slots", "steps")
+
+    def __init__(self, argv: list[bytes]) -> None:
+        """Parse the arguments of CLUSTER TRANSACTION. Raises ValueError."""
+        self.txid = argv[2]
+        self.mode = argv[3]
+        self.locks = parse_locks(argv[4], argv[5])
+        self.ending = argv[6]
+        self.slots = parse_numbers(argv[7])
+        self.steps: list[tuple[bytes, list[bytes]]] = []
+        if not self.txid.isalnum() or self.mode not in (TRY, WAIT, MORE):
+            raise ValueError("the ID or the mode is invalid")
+        if self.ending not in (KEEP, RELEASE, PREPARE, COMMIT) or WHOLE_SHARD in self.slots:
+            raise ValueError("the ending is invalid")
+        if self.ending == PREPARE and len(self.slots) != 1:
+            raise ValueError("PREPARE needs one slot")
+        at = FIRST_STEP
+        while at < len(argv):
+            end = at + 2 + (int(argv[at + 1]) if at + 1 < len(argv) else 0)
+            if not at + 2 < end <= len(argv):
+                raise ValueError("a step is incomplete")
+            self.steps.append((argv[at], argv[at + 2 : end]))
+            at = end
+
+
+def make_request(
+    txid: bytes, mode: bytes, locks: Locks, ending: bytes, slots: list[int], is_logged: bool
+) -> list[bytes]:
+    """Return a request without steps. ``is_logged``: the participant may have to log something."""
+    name = b"TRANSACTION" if is_logged else b"TRANSACTION_RO"
+    shared, exclusive = format_locks(locks)
+    return [b"CLUSTER", name, txid, mode, shared, exclusive, ending, format_numbers(slots)]
+
+
+def add_step(request: list[bytes], kind: bytes, words: list[bytes]) -> None:
+    """Append a step to a request."""
+    request.append(kind)
+    request.append(b"%d" % len(words))
+    request.extend(words)
+
+
+def encode_response(status: bytes, token: int, replies: list[bytes]) -> bytes:
+    """Return a participant's reply. ``replies`` are encoded."""
+    return b"*%d\r\n%b:%d\r\n%b" % (len(replies) + 2, status, token, b"".join(replies))
+
+
+def split_response(wire: bytes) -> list[bytes]:
+    r"""Return the encoded elements of a participant's reply.
+
+    >>> split_response(encode_response(DONE, 7, [b"_\r\n"]))
+    [b'+DONE\r\n', b':7\r\n', b'_\r\n']
+    """
+    return ReplySplitter().feed(wire[wire.find(b"\n") + 1 :])
+
+
+def format_locks(locks: Locks) -> tuple[bytes, bytes]:
+    """Return the shared and the exclusive slots."""
+    if not locks:
+        return b"", b""
+    shared = [slot for slot, is_exclusive in locks.items() if not is_exclusive]
+    exclusive = [slot for slot, is_exclusive in locks.items() if is_exclusive]
+    return format_numbers(shared), format_numbers(exclusive)
+
+
+def parse_locks(shared: bytes, exclusive: bytes) -> Locks:
+    """Reverse :func:`format_locks`. Raises ValueError."""
+    locks: Locks = {}
+    for slot in parse_numbers(shared):
+        locks[slot] = False
+    for slot in parse_numbers(exclusive):
+        locks[slot] = True
+    return locks
+
+
+def format_numbers(slots: list[int]) -> bytes:
+    """Return a list of slots as text."""
+    return b" ".join([b"%d" % slot for slot in slots]) if slots else b""
+
+
+def parse_numbers(text: bytes) -> list[int]:
+    """Return the slots in a text, among which may be WHOLE_SHARD. Raises ValueError."""
+    slots = [int(word) for word in text.split()] if text else []
+    for slot in slots:
+        if not 0 <= slot <= WHOLE_SHARD:
+            raise ValueError(f"there is no slot {slot}")
+    return slots

@@ -1,0 +1,438 @@
+"""A shard's side of transactions over several slots.
+
+A transaction's *part* at a shard is **open** at first: it holds locks and collects changes, in the
+master's memory alone. The master may abort it at any time, and a failover does.
+
+One of the shards that it changes is the *decider*. All others are **prepared**: their locks and
+changes are in the log. The transaction commits when the decider executes its own changes, and logs
+that decision with them. A prepared part never ends without the decider's word, which comes from the
+coordinator, or else from asking.
+
+Invariants:
+
+- The decider commits only an open part, and aborts an open part when it is asked about it. So it
+  answers "absent" only for a transaction that can never commit, and logs no aborts.
+- If the question overtakes the request that opens the part, it changes the ``token``. The
+  coordinator, which compares tokens, then aborts.
+- A decision is kept until no shard is prepared for it any more.
+- Shards are addressed by a slot, which does not move while it is locked or has a decision.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, Protocol
+
+from sentrio.cluster.machine.transactions.locks import Locks, SlotLocks
+from sentrio.cluster.machine.transactions.messages import (
+    COMMIT,
+    DONE,
+    IS_ABSENT,
+    IS_COMMITTED,
+    IS_PREPARED,
+    LOCKED,
+    LOST,
+    MORE,
+    PREPARE,
+    QUEUED,
+    REFUSED,
+    RELEASE,
+    UNAVAILABLE,
+    WAIT,
+    StepRefused,
+    TransactionRequest,
+    format_locks,
+    format_numbers,
+    parse_locks,
+    parse_numbers,
+)
+from sentrio.node.protocol.resp import encode_request, take_requests
+
+# How long a coordinator may be silent, or leave a prepared part or a decision unresolved.
+COORDINATOR_TIMEOUT_MS: Final = 1_000
+MAX_OPEN_MS: Final = 10_000  # coordinators give up earlier, so this only guards against their bugs
+RETENTION_MS: Final = 120_000  # of replies that the coordinator has not fetched
+MAX_RETAINED_BYTES: Final = 64 * 1024 * 1024  # of such replies, and of decisions
+OUTCOME_BYTES: Final = 256  # the memory of an outcome, besides its replies
+MAX_BULK_BYTES: Final = 1 << 40  # nothing in the log is too large
+
+# The first words of the records in a log entry.
+PREPARE_RECORD: Final = b"prepare"
+END_RECORD: Final = b"end"
+OUTCOME_RECORD: Final = b"outcome"
+FORGET_RECORD: Final = b"forget"
+
+
+class TransactionPart:
+    """What a transaction does at one shard.
+
+    link      the coordinator's connection, or 0 if it is gone
+    since     when the part got its locks, or was prepared
+    time      what its commands take for the time, in Unix milliseconds; 0 before the first
+    changes   what the commit executes. Only the driver knows their form
+    size      bytes of the changes, and of the copies of keys that the driver keeps for the part
+    decider   a slot of the deciding shard, once the part is prepared; otherwise -1
+    """
+
+    __slots__ = ("txid", "link", "since", "is_started", "time", "changes", "size", "decider")
+
+    def __init__(self, txid: bytes, link: int, since: int) -> None:
+        self.txid = txid
+        self.link = link
+        self.since = since
+        self.is_started = False  # a request has got past its locks
+        self.time = 0
+        self.changes: list[list[bytes]] = []
+        self.size = 0
+        self.decider = -1
+
+
+class CommitOutcome:
+    """The record of a committed part.
+
+    At the decider, ``slots`` has its own slot, and one of each shard that may still be prepared. A
+    part that has committed without its coordinator leaves its ``replies`` instead.
+    """
+
+    __slots__ = ("slots", "replies", "since", "is_obsolete")
+
+    def __init__(self, slots: list[int], replies: list[bytes], since: int) -> None:
+        self.slots = slots
+        self.replies = replies
+        self.since = since
+        self.is_obsolete = False  # it will be forgotten as soon as that can be logged
+
+    @property
+    def size(self) -> int:
+        return OUTCOME_BYTES + sum([len(wire) for wire in self.replies])
+
+
+class ParticipantDriver(Protocol):
+    """The participant's interface to its node."""
+
+    def may_lock(self, locks: Locks) -> bool:
+        """Return whether the node serves these slots, and is not about to give them away."""
+
+    def may_log(self) -> bool:
+        """Return whether the node may change its data now, without a request."""
+
+    def execute(
+        self, part: TransactionPart, steps: list[tuple[bytes, list[bytes]]], replies: list[bytes]
+    ) -> bool:
+        """Execute steps, and append their replies. Raises StepRefused.
+
+        Return False if the coordinator's slot map is out of date.
+        """
+
+    def commit(
+        self, part: TransactionPart, make_entry: Callable[[list[bytes]], bytes]
+    ) -> list[bytes]:
+        """Execute the changes, and return the replies of the deferred ones.
+
+        ``make_entry`` takes these replies, and returns an entry to log in the same unit, or b"".
+        """
+
+    def discard(self, part: TransactionPart) -> None:
+        """Free what was kept for a part that has ended."""
+
+    def append(self, entry: bytes) -> None:
+        """Log an entry."""
+
+    def is_silent(self, link: int) -> bool:
+        """Return whether a coordinator has sent nothing for COORDINATOR_TIMEOUT_MS."""
+
+    def ask(self, questions: list[tuple[int, bytes]]) -> None:
+        """Ask the owner of each slot about a transaction, and call :meth:`Participant.learn`."""
+
+
+class Participant:
+    """The state machine of one node. Each ``now`` is in milliseconds of a monotonic clock.
+
+    A replica only follows the log (:meth:`replay`). On a master, ``is_active`` is set.
+    """
+
+    def __init__(self, driver: ParticipantDriver, token: int) -> None:
+        self.is_active = False
+        self.token = token  # must differ between processes
+        self.locks = SlotLocks()
+        self.parts: dict[bytes, TransactionPart] = {}  # by ID; none on a replica
+        self.prepared: dict[bytes, list[bytes]] = {}  # the records of the prepared parts
+        self.outcomes: dict[bytes, CommitOutcome] = {}  # oldest first
+        self.retained = 0  # bytes of the outcomes
+        self.committed = self.aborted = self.resolved = 0  # counters of parts
+        self._driver = driver
+
+    # Roles.
+
+    def begin(self, now: int) -> None:
+        """Start acting as the master: restore the locks of the prepared parts, and resolve them."""
+        self.is_active = True
+        self.token += 1
+        for txid, record in self.prepared.items():
+            part = self.parts[txid] = TransactionPart(txid, 0, now)
+            part.is_started = True
+            part.decider, part.time, part.size = int(record[2]), int(record[3]), len(record[6])
+            take_requests(record[6], MAX_BULK_BYTES, part.changes)
+            self.locks.acquire(txid, parse_locks(record[4], record[5]))
+
+    def end(self) -> None:
+        """Stop acting as the master. What is in the log remains."""
+        self.is_active = False
+        for part in list(self.parts.values()):
+            self._remove(part)
+
+    def note_new_slots(self) -> None:
+        """Note that the node has gained slots, about which others may have been asked."""
+        self.token += 1
+
+    # Requests of coordinators.
+
+    def receive(
+        self, request: TransactionRequest, link: int, now: int, replies: list[bytes]
+    ) -> bytes:
+        """Process a request, append the replies of its steps, and return the status."""
+        if not self.is_active:
+            return UNAVAILABLE
+        part = self.parts.get(request.txid)
+        if request.mode != MORE:
+            status = self._open(request, part, link, now)
+            if status != DONE:
+                return status
+            part = self.parts[request.txid]
+        elif part is None:
+            return self._recall(request, replies)
+        elif not part.is_started:
+            self._abort(part)
+            return LOST
+        elif part.decider >= 0:
+            return self._end_prepared(part, request.ending, replies)
+        elif request.locks:
+            if not self._driver.may_lock(request.locks):
+                return UNAVAILABLE
+            if not self.locks.acquire(part.txid, request.locks):
+                return LOCKED
+        part.is_started = True
+        try:
+            if request.steps and not self._driver.execute(part, request.steps, replies):
+                return UNAVAILABLE
+        except StepRefused as refusal:
+            replies.append(refusal.wire)
+            return REFUSED
+        if request.ending == RELEASE:
+            self._abort(part)
+        elif request.ending == PREPARE:
+            self._prepare(part, request.slots[0], now)
+        elif request.ending == COMMIT:
+            replies += self._commit(part, request.slots, False, now)
+        return DONE
+
+    def _open(
+        self, request: TransactionRequest, part: TransactionPart | None, link: int, now: int
+    ) -> bytes:
+        if part is not None and part.is_started:
+            return UNAVAILABLE  # the coordinator takes this node for two
+        if self.retained > 2 * MAX_RETAINED_BYTES or not self._driver.may_lock(request.locks):
+            return UNAVAILABLE
+        if part is not None:
+            return QUEUED if part.txid in self.locks.waiting else DONE
+        is_free = self.locks.acquire(request.txid, request.locks)
+        if not is_free and request.mode != WAIT:
+            return LOCKED
+        self.parts[request.txid] = TransactionPart(request.txid, link, now)
+        if is_free:
+            return DONE
+        self.locks.enqueue(request.txid, request.locks)
+        return QUEUED
+
+    def _recall(self, request: TransactionRequest, replies: list[bytes]) -> bytes:
+        """Answer a COMMIT that comes after the part has learned the decision by itself."""
+        outcome = self.outcomes.get(request.txid)
+        if outcome is None or outcome.slots or request.ending != COMMIT:
+            return LOST
+        outcome.is_obsolete = True
+        replies += outcome.replies
+        return DONE
+
+    def _end_prepared(self, part: TransactionPart, ending: bytes, replies: list[bytes]) -> bytes:
+        if ending == COMMIT:
+            replies += self._commit(part, [], False, part.since)
+        elif ending == RELEASE:
+            self._abort(part)
+        else:
+            return LOST
+        return DONE
+
+    def grant(self, now: int) -> list[TransactionPart]:
+        """Return the waiting parts that have got their locks. Their coordinators must be told."""
+        parts = [self.parts[txid] for txid in self.locks.grant()]
+        for part in parts:
+            part.since = now
+        return parts
+
+    def forget(self, txid: bytes) -> None:
+        """Note that all shards have committed a transaction that this one has decided."""
+        outcome = self.outcomes.get(txid)
+        if outcome is not None:
+            outcome.is_obsolete = True
+
+    def disconnect(self, link: int) -> None:
+        """Note that a coordinator's connection has closed."""
+        for part in [part for part in self.parts.values() if part.link == link]:
+            part.link = 0
+            if part.decider < 0:
+                self._abort(part)
+
+    # The ends of a part.
+
+    def _prepare(self, part: TransactionPart, decider: int, now: int) -> None:
+        part.decider = decider
+        part.since = now
+        shared, exclusive = format_locks(self.locks.held[part.txid])
+        changes = b"".join([encode_request(change) for change in part.changes])
+        numbers = [b"%d" % decider, b"%d" % part.time]
+        record = [PREPARE_RECORD, part.txid, *numbers, shared, exclusive, changes]
+        self.prepared[part.txid] = record
+        self._driver.append(encode_request(record))
+
+    def _commit(
+        self, part: TransactionPart, slots: list[int], keeps_replies: bool, now: int
+    ) -> list[bytes]:
+        def make_entry(replies: list[bytes]) -> bytes:
+            entry = b""
+            if self.prepared.pop(part.txid, None) is not None:
+                entry = encode_request([END_RECORD, part.txid])
+            if slots or keeps_replies:
+                outcome = CommitOutcome(slots, replies if keeps_replies else [], now)
+                self._keep(part.txid, outcome)
+                entry += _encode_outcome(part.txid, outcome)
+            return entry
+
+        self._remove(part)  # first, so that clients which are blocked on its keys can be served
+        self.committed += 1
+        return self._driver.commit(part, make_entry)
+
+    def _abort(self, part: TransactionPart) -> None:
+        self._remove(part)
+        if part.changes:
+            self.aborted += 1
+        if self.prepared.pop(part.txid, None) is not None:
+            self._driver.append(encode_request([END_RECORD, part.txid]))
+
+    def _remove(self, part: TransactionPart) -> None:
+        del self.parts[part.txid]
+        self.locks.release(part.txid)
+        self._driver.discard(part)
+
+    def _keep(self, txid: bytes, outcome: CommitOutcome) -> None:
+        self._drop(txid)
+        self.outcomes[txid] = outcome
+        self.retained += outcome.size
+
+    def _drop(self, txid: bytes) -> None:
+        outcome = self.outcomes.pop(txid, None)
+        if outcome is not None:
+            self.retained -= outcome.size
+
+    # Without the coordinator.
+
+    def tick(self, now: int) -> None:
+        """Abort abandoned parts, ask about unresolved ones, and forget what is obsolete."""
+        if not self.is_active:
+            return
+        questions: list[tuple[int, bytes]] = []
+        for part in list(self.parts.values()):
+            if part.decider >= 0:
+                if not part.link or now - part.since >= COORDINATOR_TIMEOUT_MS:
+                    questions.append((part.decider, part.txid))
+            elif now - part.since >= MAX_OPEN_MS or self._driver.is_silent(part.link):
+                self._abort(part)
+        excess = self.retained - MAX_RETAINED_BYTES
+        obsolete: list[bytes] = []
+        for txid, outcome in self.outcomes.items():
+            if not outcome.slots and (excess > 0 or now - outcome.since >= RETENTION_MS):
+                outcome.is_obsolete = True
+            if outcome.is_obsolete:
+                obsolete.append(txid)
+                excess -= outcome.size
+            elif now - outcome.since >= COORDINATOR_TIMEOUT_MS:
+                questions += [(slot, txid) for slot in outcome.slots[1:]]
+        if obsolete and self._driver.may_log():
+            for txid in obsolete:
+                self._drop(txid)
+            self._driver.append(encode_request([FORGET_RECORD, *obsolete]))
+        if questions:
+            self._driver.ask(questions)
+
+    def answer(self, txid: bytes) -> str:
+        """Return the state of a transaction. Unless it is prepared or committed, it never will be.
+
+        The answer must not leave before the log is committed, as if it were the reply to a read.
+        """
+        if txid in self.prepared:
+            return IS_PREPARED
+        if txid in self.outcomes:
+            return IS_COMMITTED
+        part = self.parts.get(txid)
+        if part is not None:
+            self._abort(part)
+        self.token += 1
+        return IS_ABSENT
+
+    def learn(self, slot: int, txid: bytes, state: str, now: int) -> None:
+        """Process what the owner of a slot has answered about a transaction."""
+        if state not in (IS_COMMITTED, IS_ABSENT):
+            return
+        outcome = self.outcomes.get(txid)
+        if outcome is not None and slot in outcome.slots[1:]:
+            outcome.slots.remove(slot)
+            outcome.is_obsolete |= len(outcome.slots) == 1
+        part = self.parts.get(txid)
+        if part is not None and part.decider == slot and self._driver.may_log():
+            self.resolved += 1
+            if state == IS_COMMITTED:
+                self._commit(part, [], True, now)
+            else:
+                self._abort(part)
+
+    def is_using(self, slots: int) -> bool:
+        """Return whether any of these slots, as bits, must not move now."""
+        return self.locks.is_any_held(slots) or any(
+            outcome.slots and not outcome.is_obsolete and slots >> outcome.slots[0] & 1
+            for outcome in self.outcomes.values()
+        )
+
+    # The log.
+
+    def dump(self) -> bytes:
+        """Return an entry with the whole logged state."""
+        records = [encode_request(record) for record in self.prepared.values()]
+        records += [_encode_outcome(txid, outcome) for txid, outcome in self.outcomes.items()]
+        return b"".join(records)
+
+    def clear(self) -> None:
+        """Forget the logged state, because the data are replaced."""
+        self.prepared = {}
+        self.outcomes = {}
+        self.retained = 0
+
+    def replay(self, entry: bytes, now: int) -> None:
+        """Apply an entry of the log. Raises ValueError."""
+        records: list[list[bytes]] = []
+        take_requests(entry, MAX_BULK_BYTES, records)
+        for record in records:
+            kind = record[0]
+            if kind == PREPARE_RECORD and len(record) == 7 and (record[2] + record[3]).isdigit():
+                self.prepared[record[1]] = record
+            elif kind == END_RECORD and len(record) == 2:
+                self.prepared.pop(record[1], None)
+            elif kind == OUTCOME_RECORD and len(record) >= 3:
+                self._keep(record[1], CommitOutcome(parse_numbers(record[2]), record[3:], now))
+            elif kind == FORGET_RECORD:
+                for txid in record[1:]:
+                    self._drop(txid)
+            else:
+                raise ValueError(f"the record {kind!r} is unknown or incomplete")
+
+
+def _encode_outcome(txid: bytes, outcome: CommitOutcome) -> bytes:
+    return encode_request([OUTCOME_RECORD, txid, format_numbers(outcome.slots), *outcome.replies])

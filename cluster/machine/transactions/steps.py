@@ -1,0 +1,198 @@
+"""The interface between a request's plan and whatever executes it.
+
+A *plan* is a generator that locks slots and runs steps, and returns a function that makes the
+client's reply. That function is called after the commit, when the deferred steps have their
+replies. A plan may be started several times, so it must have no other effects::
+
+    def increment_both(transaction: Execution) -> Plan:
+        transaction.lock(key_slot(b"a"), True)
+        transaction.lock(key_slot(b"b"), True)
+        first = transaction.make(WRITE, [b"INCR", b"a"], key_slot(b"a"))
+        yield from transaction.run([first])
+        second = transaction.make(WRITE, [b"SET", b"b", first.reply[1:-2]], key_slot(b"b"))
+        transaction.defer(second)
+        return lambda: second.reply
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from typing import Final
+
+from sentrio.cluster.machine.transactions.messages import APPLY, DEFER, WRITE
+
+# How a message is sent.
+PINNED: Final = 0  # to its node, once. If that fails, the reply is an error
+COMMITTING: Final = 1  # to the owner of its slot, exactly once
+DIRECT: Final = 2  # as an ordinary request of the client, to the owner of its slot
+DIRECT_READ: Final = 3  # the same for one that may be repeated
+WATCH_CHECK: Final = 4  # as an empty transaction on the client's watching connection
+YIELD: Final = 5  # not at all: the plan continues after `slot` nanoseconds, and other work
+
+
+class StepContext:
+    """The database and protocol of steps, and the login that they are checked against."""
+
+    __slots__ = ("db", "protocol", "user", "password", "words", "unchecked_words")
+
+    def __init__(self, db: int, protocol: int, user: bytes, password: bytes) -> None:
+        self.db = db
+        self.protocol = protocol
+        self.user = user
+        self.password = password
+        self.unchecked_words = [b"%d" % db, b"%d" % protocol]
+        self.words = [*self.unchecked_words, user, password]
+
+
+class Step:
+    """Something that one shard does for a transaction (:mod:`.messages` lists the kinds).
+
+    slots        those of its keys, all of one shard. A step without keys has any slot of the shard
+    is_checked   the user's rights apply. They do not to the steps that a checked command becomes
+    is_global    it concerns all keys of the shard, as DBSIZE does
+    is_awaited   a script needs its reply before it can go on
+    reply        encoded; empty until it has arrived
+    origin       the run ID of the process that has replied
+    """
+
+    __slots__ = (
+        "kind",
+        "argv",
+        "slots",
+        "context",
+        "is_write",
+        "is_checked",
+        "is_global",
+        "is_awaited",
+        "reply",
+        "origin",
+    )
+
+    def __init__(self, kind: bytes, argv: list[bytes], slot: int, context: StepContext) -> None:
+        self.kind = kind
+        self.argv = argv
+        self.slots = [slot]
+        self.context = context
+        self.is_write = kind in (WRITE, APPLY, DEFER)
+        self.is_checked = True
+        self.is_global = False
+        self.is_awaited = True
+        self.reply = b""
+        self.origin = ""
+
+
+class Message:
+    """A request that the router sends. It sets ``reply``, encoded, and ``origin``."""
+
+    __slots__ = ("delivery", "node", "slot", "argv", "context", "reply", "origin")
+
+    def __init__(self, delivery: int, node: object, slot: int, argv: list[bytes]) -> None:
+        self.delivery = delivery
+        self.node = node
+        self.slot = slot
+        self.argv = argv
+        self.context: StepContext | None = None  # for direct messages
+        self.reply = b""
+        self.origin = ""
+
+
+Round = list[Message]
+"""Messages that are sent together. Their generator continues when all have replies."""
+Rounds = Generator[Round, None, None]
+Finish = Callable[[], bytes]
+Plan = Generator[Round, None, Finish]
+
+
+def reply_with(wire: bytes) -> Finish:
+    """Return the result of a plan whose encoded reply is known."""
+    return lambda: wire
+
+
+class Execution:
+    """One attempt to execute a plan. Its generators raise the exceptions of :mod:`.coordinator`.
+
+    home_slot      where steps without keys go, if no other step has chosen a shard
+    read_keys      if it is a list, plans add the keys that the client reads
+    is_abandoned   returns whether the client no longer wants a reply
+    """
+
+    def __init__(self, context: StepContext) -> None:
+        self.context = context  # of new steps
+        self.is_atomic = False
+        self.home_slot = 0
+        self.read_keys: list[bytes] | None = None
+        self.is_abandoned: Callable[[], bool] = bool
+        self.deferred: list[Step] = []  # not sent yet
+        self._afterwards: list[Step] = []
+
+    def make(self, kind: bytes, argv: list[bytes], slot: int, is_checked: bool = True) -> Step:
+        """Return a step, which is not executed yet."""
+        step = Step(kind, argv, slot, self.context)
+        step.is_checked = is_checked
+        return step
+
+    def group(self, slot: int) -> object:
+        """Return something that is equal for slots which one step can read together."""
+        return slot
+
+    def find_any_slot(self) -> int:
+        """Return a slot for a step that any shard can execute."""
+        return self.home_slot
+
+    def lock(self, slot: int, is_exclusive: bool) -> None:
+        """Lock a slot before the next step runs."""
+
+    def lock_shard(self, slot: int, is_exclusive: bool) -> None:
+        """Lock all slots of the shard that has this one, before the next step runs."""
+
+    def run(self, steps: list[Step]) -> Rounds:
+        """Execute steps now, in order. They see the changes of all steps that were deferred."""
+        raise NotImplementedError
+
+    def defer(self, step: Step, is_awaited: bool = True) -> None:
+        """Execute a step as late as possible: at the commit, a write needs no copy of its key.
+
+        One of the kind DEFER is never executed earlier.
+        """
+        step.is_awaited = is_awaited
+        self.deferred.append(step)
+
+    def run_awaited(self) -> Rounds:
+        """Execute the deferred steps whose replies are awaited."""
+        awaited = [step for step in self.deferred if step.is_awaited]
+        if awaited:
+            self.deferred = [step for step in self.deferred if not step.is_awaited]
+            yield from self.run(awaited)
+
+    def send_afterwards(self, step: Step) -> None:
+        """Send a command that uses no data as an ordinary request, after the commit."""
+        self._afterwards.append(step)
+
+    def commit(self) -> Rounds:
+        """Execute the deferred steps, and make all changes take effect."""
+        raise NotImplementedError
+
+    def abort(self) -> Round:
+        """Return the messages that end a failed attempt. Their replies do not matter."""
+        return []
+
+    def send_directly(self, steps: list[Step]) -> Rounds:
+        """Send steps as ordinary requests."""
+        messages: Round = []
+        for step in steps:
+            message = Message(
+                DIRECT if step.is_write else DIRECT_READ, None, step.slots[0], step.argv
+            )
+            message.context = step.context
+            messages.append(message)
+        if messages:
+            yield messages
+        for step, message in zip(steps, messages, strict=True):
+            step.reply = message.reply
+            step.origin = message.origin
+
+    def finish(self) -> Rounds:
+        """Commit, and send what was to follow."""
+        yield from self.commit()
+        if self._afterwards:
+            yield from self.send_directly(self._afterwards)

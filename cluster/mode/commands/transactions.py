@@ -1,0 +1,119 @@
+"""The commands by which routers and nodes run transactions over several slots.
+
+:mod:`sentrio.cluster.machine.transactions.messages` has their formats. Redis has none of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from sentrio.cluster.machine.transactions.messages import (
+    COMMIT,
+    PREPARE,
+    TransactionRequest,
+)
+from sentrio.cluster.mode.commands.family import ClusterFamily, parse_slot
+from sentrio.node.engine.arguments import arity_error
+from sentrio.node.engine.command import WRITE, Group
+from sentrio.node.engine.session import Session
+from sentrio.node.protocol.resp import OK, Encoded, Reply, ReplyError
+
+GROUP: Final = Group("cluster")
+
+FLAGS: Final = "admin noscript no_multi skip_monitor skip_slowlog"
+SYNTAX: Final = (
+    "id:string mode=<TRY | WAIT | MORE> shared:string exclusive:string "
+    "ending=<KEEP | RELEASE | PREPARE | COMMIT> slots:string [step:string [step:string ...]]"
+)
+# A coordinator acts for other users, and chooses which of its steps are checked.
+NEEDS_ALL_RIGHTS: Final = b"NOPERM Only a user with all rights may coordinate transactions"
+
+
+class TransactionCommands(ClusterFamily):
+    """CLUSTER TRANSACTION and its relatives."""
+
+    def groups(self) -> Sequence[Group]:
+        return (GROUP,)
+
+    @GROUP.command(
+        "cluster|transaction",
+        -8,
+        f"write {FLAGS}",
+        since="7.4.0",
+        complexity="That of its steps.",
+        summary="Executes a shard's part of a transaction over several slots, for a router.",
+        syntax=SYNTAX,
+        categories="-write",
+        doc_flags=("syscmd",),
+    )
+    @GROUP.command(
+        "cluster|transaction_ro",
+        -8,
+        f"readonly {FLAGS}",
+        since="7.4.0",
+        complexity="That of its steps.",
+        summary="The same as CLUSTER TRANSACTION, for requests that neither prepare nor commit.",
+        syntax=SYNTAX,
+        categories="-read",
+        doc_flags=("syscmd",),
+    )
+    def transaction(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Return a status, the fencing token, and the replies of the steps."""
+        transactions = self._mode.transactions
+        if not ctx.user.unlimited:
+            raise ReplyError(NEEDS_ALL_RIGHTS)
+        assert ctx.running is not None
+        try:
+            request = TransactionRequest(argv)
+            if request.ending in (PREPARE, COMMIT) and not ctx.running.flags & WRITE:
+                raise ValueError("its ending needs CLUSTER TRANSACTION")
+            return Encoded(transactions.receive(ctx, request))
+        except (ValueError, IndexError) as error:
+            raise ReplyError(
+                f"ERR The transaction's request is malformed: {error}".encode()
+            ) from None
+
+    @GROUP.command(
+        "cluster|transaction_forget",
+        -2,
+        f"loading stale allow_busy {FLAGS}",
+        since="7.4.0",
+        complexity="O(N) for N transactions.",
+        summary="Tells the deciding shard that transactions are complete, and that a router lives.",
+        syntax="[id:string [id:string ...]]",
+        doc_flags=("syscmd",),
+    )
+    def forget(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Let the decisions be forgotten."""
+        participant = self._mode.transactions.participant
+        if not ctx.user.unlimited:
+            raise ReplyError(NEEDS_ALL_RIGHTS)
+        for txid in argv[2:]:
+            participant.forget(txid)
+        return OK
+
+    # Any user may ask, so that no rule can leave slots locked. The IDs are secrets.
+    @GROUP.command(
+        "cluster|transaction_status",
+        -4,
+        "readonly no_auth noscript no_multi skip_monitor skip_slowlog",
+        since="7.4.0",
+        complexity="O(N) for N transactions.",
+        summary="Tells another node how transactions have ended, and aborts undecided ones.",
+        syntax="data=(slot id:string) [data=(slot id:string) ...]",
+        categories="-read",
+        doc_flags=("syscmd",),
+    )
+    def status(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Return the state of each transaction at the owner of the slot before it."""
+        transactions = self._mode.transactions
+        if not ctx.authenticated:
+            raise ReplyError(b"NOAUTH Authentication required.")
+        if len(argv) % 2:
+            raise arity_error(b"cluster|transaction_status")
+        slots = [parse_slot(word) for word in argv[2::2]]
+        return [
+            transactions.answer(slot, txid).encode()
+            for slot, txid in zip(slots, argv[3::2], strict=True)
+        ]

@@ -1,0 +1,299 @@
+"""The driver of the participant: connects it with the engine, the log and the other nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from sentrio.cluster.machine.slots import key_slot
+from sentrio.cluster.machine.transactions.locks import WHOLE_SHARD, Locks
+from sentrio.cluster.machine.transactions.messages import (
+    GRANTED,
+    IS_ELSEWHERE,
+    SLOT_COUNT,
+    TransactionRequest,
+    encode_response,
+)
+from sentrio.cluster.machine.transactions.participant import (
+    COORDINATOR_TIMEOUT_MS,
+    Participant,
+    TransactionPart,
+)
+from sentrio.cluster.mode.migration.dialer import MigrationDialer, Rejected
+from sentrio.cluster.mode.transactions.guard import LockGuard
+from sentrio.cluster.mode.transactions.workspace import LOG_NAME, Workspace
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.engine.guards import STAGE_ROUTE
+from sentrio.node.engine.information import Fields, Section
+from sentrio.node.protocol.resp import encode_request
+from sentrio.node.replication.sync.availability import SyncState
+from sentrio.node.server.barriers import BARRIER_SLOT_LOCKS
+from sentrio.node.server.waiting import wait_for_script
+
+if TYPE_CHECKING:
+    from sentrio.cluster.machine.state import ClusterNode
+    from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.node.composition import NodeComponents
+    from sentrio.node.engine.command import Command
+    from sentrio.node.engine.session import Session
+    from sentrio.node.server.server import Server
+
+MAX_QUESTIONS: Final = 1_000  # in one request to another node
+QUESTION_TIMEOUT_SECONDS: Final = 1.0  # then the slot may have another owner
+
+
+class ShardTransactions(Component):
+    """The ``participant`` of this node, and its state as a :class:`LoggedState`."""
+
+    def __init__(self, server: Server, cluster: ClusterMode, node: NodeComponents) -> None:
+        super().__init__(server.engine)
+        engine = self.engine
+        self.participant = Participant(self, int(server.run_id[:15], 16))
+        self._server = server
+        self._cluster = cluster
+        self._node = node
+        self._workspace = Workspace(engine, self._find_source)
+        self._guard = LockGuard(engine, cluster.redirector, self.participant)
+        self._is_guarding = False
+        self._is_loaded = False
+        self._dialer = MigrationDialer(server, cluster)
+        self._nursery: trio.Nursery | None = None
+        self._asked: set[ClusterNode] = set()  # nodes whose answers are outstanding
+        self._last_warning = ""
+        engine.keyspace.logged_states[LOG_NAME] = self
+        cluster.on_slots_moved.append(lambda _: self.participant.note_new_slots())
+        node.replication.role.on_change.append(self._follow_role)
+        server.loaded_hooks.append(self._begin)
+        server.config.on_change(("cluster-transaction-max-bytes",), self._configure)
+        self._configure()
+
+    def _configure(self) -> None:
+        self._workspace.max_bytes = self.engine.config.integer("cluster-transaction-max-bytes")
+
+    def _now(self) -> int:
+        return self.engine.ended_ns // 1_000_000
+
+    def _begin(self) -> None:
+        self._is_loaded = True
+        self._follow_role()
+
+    def _follow_role(self) -> None:
+        participant = self.participant
+        is_master = self._is_loaded and not self._node.replication.role.is_replica
+        if is_master and not participant.is_active:
+            participant.begin(self._now())
+            if participant.parts or participant.outcomes:
+                self._start_guarding()
+        elif participant.is_active and not is_master:
+            participant.end()
+
+    # Requests.
+
+    def receive(self, link: Session, request: TransactionRequest) -> bytes:
+        """Return the encoded reply to a coordinator's request. Raises ValueError or IndexError."""
+        if not self._is_guarding:
+            self._start_guarding()
+        self._workspace.use_link(link)
+        replies: list[bytes] = []
+        status = self.participant.receive(request, link.id, self._now(), replies)
+        return encode_response(status, self.participant.token, replies)
+
+    def answer(self, slot: int, txid: bytes) -> str:
+        """Return the state of a transaction to a node that takes this one for a slot's owner."""
+        machine = self._cluster.machine
+        is_owner = machine.state.owners[slot] is machine.myself
+        if not is_owner or not self.participant.is_active or machine.slot_moves.granted >> slot & 1:
+            return IS_ELSEWHERE
+        return self.participant.answer(txid)
+
+    def session_closed(self, session: Session) -> None:
+        if self._is_guarding:
+            self._guard.forget(session)
+            self.participant.disconnect(session.id)
+
+    # Locks.
+
+    def _start_guarding(self) -> None:
+        if not self._is_guarding:
+            self._is_guarding = True
+            self.engine.guards.add(STAGE_ROUTE, self._guard.guard)
+            self.engine.keyspace.is_pinned = self._is_pinned
+            self._server.hub.barriers.add(BARRIER_SLOT_LOCKS, self._pass_locks_on)
+            self._server.end_idling()
+
+    def _stop_guarding(self) -> None:
+        self._is_guarding = False
+        self.engine.guards.remove(self._guard.guard)
+        self.engine.keyspace.is_pinned = None
+        self._server.hub.barriers.remove(BARRIER_SLOT_LOCKS)
+
+    def _is_pinned(self, key: bytes) -> bool:
+        return bool(
+            self.participant.locks.find_holder(key_slot(key), True, self._workspace.running)
+        )
+
+    def _pass_locks_on(self) -> None:
+        """Resume the requests and transactions for which slots have become free."""
+        if not self._guard.is_due or self.engine.suspension.is_active:
+            return
+        self._guard.resume()
+        for part in self.participant.grant(self._now()):
+            self.engine.sessions[part.link].send(b"%b%b\r\n" % (GRANTED, part.txid))
+
+    # Time.
+
+    def tick(self, now_ns: int) -> None:
+        if not self._is_guarding:
+            return
+        participant = self.participant
+        participant.tick(now_ns // 1_000_000)
+        self._guard.tick()
+        self._pass_locks_on()
+        is_needed = participant.is_active and (participant.parts or participant.outcomes)
+        if not is_needed and not self._guard.waiting:
+            self._stop_guarding()
+
+    def idle_time(self) -> float:
+        return 0.0 if self._is_guarding else MAX_IDLE_SECONDS
+
+    async def run(self) -> None:
+        try:
+            async with trio.open_nursery() as self._nursery:
+                await trio.sleep_forever()
+        finally:
+            self._nursery = None
+
+    # The participant's driver.
+
+    def may_lock(self, locks: Locks) -> bool:
+        cluster = self._cluster
+        state = cluster.state
+        moves = cluster.machine.slot_moves
+        leaving = moves.leaving if moves.all else 0
+        shrinking = cluster.migration.list_shrinking_slots()
+        for slot in locks:
+            if slot == WHOLE_SHARD:
+                if leaving:
+                    return False
+            elif (
+                state.owners[slot] is not state.myself
+                or slot in state.migrating
+                or (leaving and leaving >> slot & 1)
+                or slot in shrinking
+            ):
+                return False
+        return state.up
+
+    def may_log(self) -> bool:
+        is_serving = self._cluster.sync.availability.state in (SyncState.OFF, SyncState.SERVING)
+        return is_serving and self.engine.keyspace.expiring
+
+    def execute(
+        self, part: TransactionPart, steps: list[tuple[bytes, list[bytes]]], replies: list[bytes]
+    ) -> bool:
+        if steps[0][0] == SLOT_COUNT:
+            if int(steps.pop(0)[1][0]) != self._cluster.state.myself.slot_count:
+                return False
+        self._workspace.execute(part, steps, replies)
+        return True
+
+    def commit(
+        self, part: TransactionPart, make_entry: Callable[[list[bytes]], bytes]
+    ) -> list[bytes]:
+        return self._workspace.commit(part, make_entry)
+
+    def discard(self, part: TransactionPart) -> None:
+        self._workspace.discard(part)
+        self._guard.is_due = True
+
+    def append(self, entry: bytes) -> None:
+        self.engine.propagation.log_entry(LOG_NAME, entry)
+
+    def is_silent(self, link: int) -> bool:
+        silence = self.engine.keyspace.now - self.engine.sessions[link].last_read_ms
+        return silence >= COORDINATOR_TIMEOUT_MS
+
+    def ask(self, questions: list[tuple[int, bytes]]) -> None:
+        by_owner: dict[ClusterNode, list[tuple[int, bytes]]] = {}
+        for slot, txid in questions:
+            owner = self._cluster.state.owners[slot]
+            if owner is not None and owner not in self._asked:
+                by_owner.setdefault(owner, []).append((slot, txid))
+        for owner, asked in by_owner.items():
+            if self._nursery is not None:
+                self._asked.add(owner)
+                self._nursery.start_soon(self._ask, owner, asked[:MAX_QUESTIONS])
+
+    async def _ask(self, node: ClusterNode, questions: list[tuple[int, bytes]]) -> None:
+        words = [word for slot, txid in questions for word in (b"%d" % slot, txid)]
+        request = encode_request([b"CLUSTER", b"TRANSACTION_STATUS", *words])
+        states: object = []
+        with trio.move_on_after(QUESTION_TIMEOUT_SECONDS):
+            try:
+                states = await self._dialer.call(node, request, "other shard")
+            except Rejected as error:
+                states = error
+        await wait_for_script(self.engine)
+        self._asked.remove(node)
+        if not isinstance(states, list):
+            self._warn(f"Node {node.name} has not said how its transactions ended: {states}")
+            return
+        self.engine.refresh()
+        self._workspace.use_link(None)
+        for (slot, txid), state in zip(questions, states, strict=False):
+            self.participant.learn(slot, txid, state, self._now())
+        self._pass_locks_on()
+
+    def _warn(self, text: str) -> None:
+        if text != self._last_warning:
+            self._last_warning = text
+            self._server.log.warning(
+                f"{text}. Their slots stay locked until it or its successor does. This node logs "
+                "in with masteruser and masterauth."
+            )
+
+    def _find_source(self, command: Command, argv: list[bytes]) -> bytes:
+        if command.name.startswith(b"fcall"):
+            return self._node.functions.find_source(argv[1])
+        return self._node.scripts.find_source(argv[1], command.name.startswith(b"evalsha"))
+
+    # The logged state. A master that reloads its data (DEBUG RELOAD) keeps it.
+
+    def dump(self) -> bytes:
+        return self.participant.dump()
+
+    def restore(self, entry: bytes) -> None:
+        if not self.participant.is_active:
+            self.participant.clear()
+            self.replay(entry)
+
+    def replay(self, entry: bytes) -> None:
+        try:
+            if not self.participant.is_active:
+                self.participant.replay(entry, self.engine.clock.monotonic_ns() // 1_000_000)
+        except ValueError as error:
+            self._server.log.warning(f"A logged transaction is malformed, and is ignored: {error}")
+
+    # INFO.
+
+    def sections(self) -> Sequence[Section]:
+        return (Section("Cluster", self._collect),)
+
+    def _collect(self) -> Fields:
+        participant = self.participant
+        parts = participant.parts.values()
+        return [
+            ("cluster_transactions_open", sum(part.decider < 0 for part in parts)),
+            ("cluster_transactions_prepared", len(participant.prepared)),
+            ("cluster_transactions_outcomes", len(participant.outcomes)),
+            ("cluster_transactions_bytes", participant.retained + sum(part.size for part in parts)),
+            ("cluster_transactions_committed", participant.committed),
+            ("cluster_transactions_aborted", participant.aborted),
+            ("cluster_transactions_resolved", participant.resolved),
+        ]
+
+    def reset_statistics(self) -> None:
+        participant = self.participant
+        participant.committed = participant.aborted = participant.resolved = 0

@@ -1,0 +1,136 @@
+"""Makes ordinary requests wait while a transaction has locked their slots."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.cluster.machine.transactions.locks import WHOLE_SHARD
+from sentrio.cluster.machine.transactions.participant import Participant
+from sentrio.cluster.mode.migration.grant_guard import list_requests
+from sentrio.cluster.mode.routing import SHARD_CHANNEL_COMMANDS, Redirector
+from sentrio.node.engine.blocking import Wait
+from sentrio.node.engine.command import NO_MANDATORY_KEYS, READONLY, WRITE, Command
+from sentrio.node.engine.engine import Engine
+from sentrio.node.engine.session import Session
+from sentrio.node.protocol.number import parse_integer
+from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
+from sentrio.node.protocol.slots import SLOTS
+
+# A lock is usually held for a millisecond. After this long, its holder has probably met a failure.
+LONG_WAIT_NS: Final = 50_000_000
+MAX_WAIT_NS: Final = 3_000_000_000  # less than the timeout after which redis-py sends again
+IS_LOCKED: Final = Error(
+    b"TRYAGAIN The slot is locked by a transaction over several slots. If this lasts, a shard of "
+    b"that transaction has no master."
+)
+SLOT_COMMANDS: Final = (b"cluster|setslot", b"cluster|flushslot")
+
+
+class _Reservation:
+    """A request that waits for a lock on ``slot`` to go, since ``began_ns``."""
+
+    __slots__ = ("slot", "is_exclusive", "began_ns", "wait", "is_stale")
+
+    def __init__(self, slot: int, is_exclusive: bool, began_ns: int, wait: Wait) -> None:
+        self.slot = slot
+        self.is_exclusive = is_exclusive
+        self.began_ns = began_ns
+        self.wait = wait
+        self.is_stale = False  # at the last tick, the request was no longer postponed
+
+
+class LockGuard:
+    """The guard. It must be installed while locks are held. ``is_due`` asks for :meth:`resume`.
+
+    A request is refused after MAX_WAIT_NS. A proxy's is refused after LONG_WAIT_NS, because other
+    clients' requests wait behind it. The proxy sends it again.
+    """
+
+    def __init__(self, engine: Engine, redirector: Redirector, participant: Participant) -> None:
+        self.waiting: dict[Session, _Reservation] = {}
+        self.is_due = False
+        self._engine = engine
+        self._redirector = redirector
+        self._participant = participant
+        self._locks = participant.locks
+
+    def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
+        """Postpone or refuse a request that conflicts with a lock."""
+        for each, words in list_requests(session, command, argv):
+            slot = self._find_conflict(each, words)
+            if slot >= 0:
+                return self._postpone(session, command, argv, slot, not each.flags & READONLY)
+        if self.waiting:
+            self.forget(session)
+        return None
+
+    def _find_conflict(self, command: Command, argv: list[bytes]) -> int:
+        """Return the slot, or WHOLE_SHARD, for which a command must wait. -1: none."""
+        slot = self._redirector.find_slot(command, argv)
+        if slot < 0:
+            if command.name in SLOT_COMMANDS:
+                number = parse_integer(argv[2])
+                if number is None or not 0 <= number < SLOTS:
+                    return -1
+                return number if self._participant.is_using(1 << number) else -1
+            # A script without keys may use any.
+            if not command.flags & (WRITE | NO_MANDATORY_KEYS):
+                return -1
+            if command.name == b"cluster|transaction":
+                return -1
+            slot = WHOLE_SHARD
+        if self._locks.find_holder(slot, not command.flags & READONLY):
+            return -1 if command.name in SHARD_CHANNEL_COMMANDS else slot
+        return -1
+
+    def _postpone(
+        self, session: Session, command: Command, argv: list[bytes], slot: int, is_exclusive: bool
+    ) -> Reply:
+        now_ns = self._engine.ended_ns
+        earlier = self.waiting.get(session)
+        began_ns = now_ns if earlier is None else earlier.began_ns
+        self.forget(session)
+        if session.wake is None or now_ns - began_ns > self._find_limit(session, slot):
+            return self._redirector.refuse(session, command, IS_LOCKED)
+        wait = self._engine.blocking.postpone(session, command, argv)
+        wait.is_paused = now_ns - began_ns > LONG_WAIT_NS
+        self.waiting[session] = _Reservation(slot, is_exclusive, began_ns, wait)
+        self._locks.reserve(slot)
+        return NO_REPLY
+
+    def _find_limit(self, session: Session, slot: int) -> int:
+        if not session.is_proxy:
+            return MAX_WAIT_NS
+        holder = self._participant.parts.get(self._locks.find_holder(slot, True))
+        age_ns = 0 if holder is None else self._engine.ended_ns - holder.since * 1_000_000
+        return -1 if age_ns > LONG_WAIT_NS else LONG_WAIT_NS
+
+    def forget(self, session: Session) -> None:
+        """End a client's reservation, if it has one."""
+        reservation = self.waiting.pop(session, None)
+        if reservation is not None:
+            self._locks.unreserve(reservation.slot)
+            self.is_due = True
+
+    def resume(self) -> None:
+        """Let the requests run whose slots are free. They stay reserved until then."""
+        self.is_due = False
+        for reservation in list(self.waiting.values()):
+            if not self._locks.find_holder(reservation.slot, reservation.is_exclusive):
+                self._retry(reservation.wait)
+
+    def tick(self) -> None:
+        """Check all waiting requests again, and forget those that another guard has dealt with."""
+        for session, reservation in list(self.waiting.items()):
+            if not self._retry(reservation.wait):
+                if reservation.is_stale:
+                    self.forget(session)
+                reservation.is_stale = True
+
+    def _retry(self, wait: Wait) -> bool:
+        session = wait.session
+        if session.blocked is not wait or session.retry is None:
+            return False
+        self._engine.blocking.cancel(wait)
+        session.retry(wait.argv)
+        return True

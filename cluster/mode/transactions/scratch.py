@@ -1,0 +1,102 @@
+"""An engine of its own, in which commands run on copies of keys without anyone seeing it."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.node.composition import list_data_groups
+from sentrio.node.engine.command import Command
+from sentrio.node.engine.engine import Engine
+from sentrio.node.engine.session import Session
+from sentrio.node.keyspace.database import Database
+from sentrio.node.keyspace.observer import KeyspaceObserver
+from sentrio.node.protocol.resp import Reply, take_requests
+
+MAX_BULK_BYTES: Final = 1 << 40  # no argument in the log is too large
+ALL_EVENTS: Final = (1 << 30) - 1
+# Not 0, which stands for a client whose commands have been accepted before.
+SESSION_ID: Final = -1
+
+
+def make_session(engine: Engine) -> Session:
+    """Return a session for the commands of transactions. It never blocks, and time stands still."""
+    session = Session(engine, SESSION_ID, engine.keyspace.databases[0])
+    session.in_exec = True
+    return session
+
+
+class ScratchEngine(KeyspaceObserver):
+    """Has the ``real`` engine's databases and data commands, without the limits of cluster mode.
+
+    After :meth:`run`, these describe what the command has done. Each entry begins with a database's
+    number:
+
+    effects   the requests that it would have logged
+    events    its keyspace events, as key and event, if the real engine emits any
+    changed   the keys that it has changed
+    """
+
+    def __init__(self, real: Engine) -> None:
+        super().__init__(observes_keys=True, event_classes=ALL_EVENTS)
+        self.effects: list[tuple[int, list[bytes]]] = []
+        self.events: list[tuple[int, bytes, bytes]] = []
+        self.changed: dict[tuple[int, bytes], None] = {}
+        self.keyspace = keyspace = real.keyspace.sibling(is_indexed=False)
+        keyspace.trash = real.keyspace.trash
+        keyspace.random = real.keyspace.random
+        keyspace.observe(self)
+        self._real = real
+        self._engine = Engine(real.config, real.clock, real.log, keyspace)
+        for group in list_data_groups(keyspace.types.all):
+            self._engine.table.install(group)
+        self._engine.command_log.attach(self._log)
+        self._session = make_session(self._engine)
+
+    def begin(self) -> None:
+        """Take the real engine's time and policy. Call this before keys are copied here."""
+        keyspace, real = self.keyspace, self._real.keyspace
+        keyspace.now = real.now
+        keyspace.lfu, keyspace.lru = real.lfu, not real.lfu
+        keyspace.notify_flags = real.notify_flags
+
+    def has(self, command: Command) -> bool:
+        """Return whether a command of the real engine works on data alone."""
+        return (command.container or command).name in self._engine.table.commands
+
+    def run(self, client: Session, command: Command, argv: list[bytes]) -> Reply:
+        """Execute a command of the real engine, with the database and the user of ``client``."""
+        engine, session = self._engine, self._session
+        self.effects = []
+        self.events = []
+        self.changed = {}
+        session.db = self.keyspace.databases[client.db.index]
+        session.protocol = client.protocol
+        session.user = client.user
+        session.gate = client.gate
+        engine.command_log.selected = -1
+        own = engine.table.find(command.name.split(b"|"))
+        if type(own) is not Command:
+            raise ValueError(f"{command.name!r} cannot run on copies of keys")
+        return engine.call(session, own, argv)
+
+    def clear(self) -> None:
+        """Delete all keys."""
+        for db in self.keyspace.databases:
+            for key in list(db.keys()) if db.count else ():
+                db.delete(key)
+
+    def _log(self, wire: bytes) -> None:
+        requests: list[list[bytes]] = []
+        take_requests(wire, MAX_BULK_BYTES, requests)
+        db = self.effects[-1][0] if self.effects else 0
+        for argv in requests:
+            if argv[0] == b"SELECT":
+                db = int(argv[1])
+            elif argv[0] not in (b"MULTI", b"EXEC"):
+                self.effects.append((db, argv))
+
+    def key_changed(self, db: Database, key: bytes) -> None:
+        self.changed[db.index, key] = None
+
+    def event_emitted(self, db: Database, key: bytes, event: bytes) -> None:
+        self.events.append((db.index, key, event))

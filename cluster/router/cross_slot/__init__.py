@@ -1,0 +1,10 @@
+"""Requests with keys in several slots, executed as transactions (`docs/cross-slot.md`).
+
+A request becomes a *plan* (:mod:`sentrio.cluster.machine.transactions.steps`), which
+:mod:`.coordination` executes atomically, or :mod:`.splitting` step by step if a node cannot take
+part. :mod:`.requests` takes the clients' requests.
+
+- :mod:`.planner`: the plans of all commands, among them those of :mod:`.keys`, :mod:`.elements`
+  and :mod:`.scripts`.
+- :mod:`.script_keys`: guesses whether a script computes the names of keys.
+"""

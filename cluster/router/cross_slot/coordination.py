@@ -1,0 +1,444 @@
+"""Executes plans: sends their messages, and starts them again until one attempt has an outcome.
+
+All transactions share one connection to each master, on which the router logs in as itself. A node
+answers there at once, so nothing that waits for a lock delays the request that releases it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from sentrio.cluster.machine.transactions.coordinator import (
+    AttemptFailed,
+    CannotTakePart,
+    Coordinator,
+    KnownLocks,
+    OutcomeUnknown,
+)
+from sentrio.cluster.machine.transactions.messages import (
+    GRANTED,
+    LOCKED,
+    QUEUED,
+    WAIT,
+    StepRefused,
+    encode_response,
+)
+from sentrio.cluster.machine.transactions.steps import (
+    COMMITTING,
+    DIRECT,
+    PINNED,
+    WATCH_CHECK,
+    YIELD,
+    Execution,
+    Message,
+    Plan,
+    Rounds,
+    StepContext,
+)
+from sentrio.cluster.router.cross_slot.splitting import SplitExecution
+from sentrio.cluster.router.dispatcher import DROPPED, RETRY_DELAY_NS, UNBOUND
+from sentrio.cluster.router.encoded import read_items
+from sentrio.cluster.router.upstream import (
+    Identity,
+    Pool,
+    Receiver,
+    Request,
+    RequestGroup,
+    UpstreamNode,
+)
+from sentrio.node.engine.command import BLOCKING, Command
+from sentrio.node.protocol.replies import ERROR
+
+if TYPE_CHECKING:
+    from sentrio.cluster.router.dispatcher import Dispatcher
+    from sentrio.cluster.router.guard import Client
+
+MAX_LOCK_WAIT_NS: Final = 2_000_000_000  # then the attempt gives up the locks that it has
+MIN_CONFLICT_TIMEOUT_NS: Final = 5_000_000_000  # even if `router-timeout` is shorter
+HEARTBEAT_AGE_NS: Final = 100_000_000  # older attempts show their nodes that the router lives
+EXCLUSION_NS: Final = 5_000_000_000  # for which a node is not asked again whether it takes part
+MAX_IMMEDIATE_RETRIES: Final = 3
+MAX_FORGOTTEN: Final = 256  # transactions in one request
+FORGET: Final = [b"CLUSTER", b"TRANSACTION_FORGET"]
+TIMED_OUT: Final = (
+    b"-CLUSTERDOWN The request has keys in several slots, and was not executed within "
+    b"router-timeout. A shard has no master, or a slot is locked or open for a migration. See "
+    b"`sentrio cluster check`.\r\n"
+)
+NOT_ATOMIC: Final = (
+    b"-CROSSSLOT The request has keys in several slots, and cannot be atomic, because %b. Give the "
+    b"keys the same hash tag, or set router-split yes to allow requests that are not atomic.\r\n"
+)
+INTERNAL_ERROR: Final = b"-UNCONFIRMED The router has failed in a transaction: see its log.\r\n"
+
+
+class Coordination:
+    """The transactions of one router, and the driver of their coordinators.
+
+    ``start`` begins a task. ``may_split`` is ``router-split``.
+    """
+
+    def __init__(
+        self, dispatcher: Dispatcher, start: Callable[[Callable[[], Awaitable[None]]], None]
+    ) -> None:
+        self.dispatcher = dispatcher
+        self.start = start
+        self.may_split = False
+        self.pool = dispatcher.open_pool(Identity(b"", b"", 3, 0), on_loss=self._fail_queued)
+        self.jobs: dict[Job, None] = {}
+        self.tokens: dict[object, bytes] = {}
+        self.retries = 0  # attempts that have failed
+        # Attempts that wait for locks, by ID, with the time at which they stop waiting.
+        self._queued: dict[bytes, tuple[_Delivery, int]] = {}
+        self._excluded: dict[object, tuple[int, bytes]] = {}  # until when, and the node's error
+        self._forgotten: dict[UpstreamNode, list[bytes]] = {}
+        self._secret = b"%024x" % dispatcher.engine.keyspace.random.getrandbits(96)
+        self._serial = 0
+
+    def log_in(self, user: bytes, password: bytes) -> None:
+        """Set the router's own login for new connections."""
+        self.pool.identity = Identity(user if password else b"", password, 3, 0)
+
+    def submit(
+        self,
+        client: Client,
+        make_plan: Callable[[Execution], Plan],
+        refusal: bytes,
+        on_end: Callable[[bytes], None],
+    ) -> Job:
+        """Execute a client's plan, and call ``on_end`` with the encoded reply, perhaps at once.
+
+        If a node takes no part, the plan is split unless there is a ``refusal``. It may have a
+        place (``%b``) for the reason.
+        """
+        job = Job(self, client, make_plan, refusal, on_end)
+        self.jobs[job] = None
+        job.advance()
+        return job
+
+    def make_id(self) -> bytes:
+        """Return the ID of a new attempt."""
+        self._serial += 1
+        return b"%b%x" % (self._secret, self._serial)
+
+    # The driver of coordinators.
+
+    def find_master(self, slot: int) -> object:
+        node = self.dispatcher.owners[slot]
+        if node is None or node.is_failed or node.silent_since_ns:
+            raise AttemptFailed(False)
+        if self._excluded and node in self._excluded:
+            raise CannotTakePart(node, self._excluded[node][1])
+        return node
+
+    def rank(self, node: object) -> str:
+        assert isinstance(node, UpstreamNode)
+        return f"{node.node_id} {node}"
+
+    def count_slots(self, node: object) -> int:
+        assert isinstance(node, UpstreamNode)
+        return self.dispatcher.owners.count(node)
+
+    def forget(self, node: object, txid: bytes) -> None:
+        assert isinstance(node, UpstreamNode)
+        ids = self._forgotten.setdefault(node, [])
+        ids.append(txid)
+        if len(ids) >= MAX_FORGOTTEN:
+            self.post(node, FORGET + self._forgotten.pop(node), None)
+
+    # Nodes.
+
+    def post(self, node: object, argv: list[bytes], receiver: Receiver | None) -> None:
+        """Send a request to a node once. If that fails, the receiver gets an error."""
+        assert isinstance(node, UpstreamNode)
+        request = self.dispatcher.make(argv, 0, True)
+        request.pinned = True
+        request.receiver = receiver
+        self.pool.open(node).post(request)
+
+    def exclude(self, node: object, wire: bytes) -> bytes:
+        """Note that a node takes no part in transactions. Return the reason."""
+        reason = f"the node {node} does not know Sentrio's transactions"
+        if not wire.startswith(b"-ERR "):
+            reason = f"the router's masteruser does not have all rights at the node {node}"
+        engine = self.dispatcher.engine
+        if node not in self._excluded:
+            if self.tokens.get(node) != b"":
+                engine.log.warning(f"Requests with keys in several slots are not atomic: {reason}")
+            self.tokens[node] = b""
+            self._excluded[node] = (engine.ended_ns + EXCLUSION_NS, wire)
+        return reason.encode()
+
+    def tick(self, now_ns: int) -> None:
+        """End waits that take too long, and send heartbeats."""
+        for txid, (delivery, deadline_ns) in list(self._queued.items()):
+            if now_ns > deadline_ns and self._dequeue(txid) is not None:
+                delivery.finish(encode_response(LOCKED, 0, []))
+        for job in self.jobs:
+            attempt = job.attempt
+            if isinstance(attempt, Coordinator) and now_ns - job.began_ns > HEARTBEAT_AGE_NS:
+                for node in attempt.list_open_nodes():
+                    assert isinstance(node, UpstreamNode)
+                    self._forgotten.setdefault(node, [])
+        forgotten, self._forgotten = self._forgotten, {}
+        for master, ids in forgotten.items():
+            self.post(master, FORGET + ids, None)
+        for each, (until_ns, _) in list(self._excluded.items()):
+            if now_ns > until_ns:
+                del self._excluded[each]
+        self.dispatcher.flush()
+
+    # Waiting for locks.
+
+    def enqueue(self, delivery: _Delivery) -> None:
+        """Send a request again when its node has granted its locks."""
+        deadline_ns = self.dispatcher.engine.ended_ns + MAX_LOCK_WAIT_NS
+        self._queued[delivery.message.argv[2]] = (delivery, deadline_ns)
+        self.pool.on_push = self._grant  # only meanwhile, since the watchdog probes such pools
+
+    def _dequeue(self, txid: bytes) -> _Delivery | None:
+        found = self._queued.pop(txid, None)
+        if not self._queued:
+            self.pool.on_push = None
+        return None if found is None else found[0]
+
+    def _grant(self, wire: bytes) -> None:
+        delivery = self._dequeue(wire[len(GRANTED) : -2])
+        if delivery is not None:
+            self.post(delivery.message.node, delivery.message.argv, delivery)
+
+    def _fail_queued(self, node: UpstreamNode) -> None:
+        for txid, (delivery, _) in list(self._queued.items()):
+            if delivery.message.node is node and self._dequeue(txid) is not None:
+                delivery.finish(UNBOUND)
+
+
+class Job:
+    """One request of a client, with its attempts. Set ``is_cancelled`` to prevent its commit."""
+
+    def __init__(
+        self,
+        coordination: Coordination,
+        client: Client,
+        make_plan: Callable[[Execution], Plan],
+        refusal: bytes,
+        on_end: Callable[[bytes], None],
+    ) -> None:
+        self.coordination = coordination
+        self.attempt: Execution | None = None
+        self.began_ns = coordination.dispatcher.engine.ended_ns  # of the attempt
+        self.is_cancelled = False
+        self.missing = 0  # replies of the current round
+        self._client = client
+        self._make_plan = make_plan
+        self._refusal = refusal
+        self._on_end = on_end
+        session = client.session
+        self._context = StepContext(
+            session.db.index, session.protocol, client.user, client.password
+        )
+        self._caching_request = client.caching_request
+        client.caching_request = []
+        self._pool = client.pool  # for direct messages, even if the client disconnects
+        self._pool.ref_count += 1
+        self._reply = INTERNAL_ERROR
+        self._rounds = self._run()
+
+    def advance(self) -> None:
+        """Continue until replies are missing, or the request has ended."""
+        dispatcher = self.coordination.dispatcher
+        while not self.missing:
+            try:
+                messages = next(self._rounds, None)
+            except Exception:
+                dispatcher.report_bug()
+                self._abort()
+                messages = None
+            if messages is None:
+                self._end()
+                return
+            self.missing = len(messages) + 1
+            for message in messages:
+                self._send(message)
+            self.missing -= 1
+
+    def _end(self) -> None:
+        del self.coordination.jobs[self]
+        self._pool.ref_count -= 1
+        if self._pool.close_requested:
+            self.coordination.dispatcher.close_pool(self._pool)
+        self._on_end(self._reply)
+        attempt, tracker = self.attempt, self._client.tracker
+        if tracker is not None and attempt is not None and attempt.read_keys:
+            tracker.invalidate_keys(attempt.read_keys)  # no node tracks what a transaction reads
+
+    # Attempts.
+
+    def _run(self) -> Rounds:
+        coordination = self.coordination
+        dispatcher = coordination.dispatcher
+        engine = dispatcher.engine
+        first_ns = self.began_ns
+        known = KnownLocks()
+        conflicts = 0
+        is_split = False
+        while True:
+            self.began_ns = engine.ended_ns
+            attempt = self.attempt = self._make_attempt(known, is_split)
+            try:
+                if conflicts and isinstance(attempt, Coordinator):
+                    yield from attempt.wait_for_locks()
+                finish = yield from self._make_plan(attempt)
+                if self.is_cancelled and attempt.is_atomic:
+                    raise StepRefused(DROPPED)
+                yield from attempt.finish()
+                self._reply = finish()
+                return
+            except Exception as error:
+                failure = error
+            self._abort()
+            if isinstance(failure, StepRefused | OutcomeUnknown):
+                self._reply = failure.wire
+                return
+            if isinstance(failure, CannotTakePart):
+                reason = coordination.exclude(failure.node, failure.wire)
+                if self._refusal:
+                    self._reply = self._refusal.replace(b"%b", reason)
+                    return
+                is_split = True
+                continue
+            if not isinstance(failure, AttemptFailed):
+                raise failure
+            coordination.retries += 1
+            conflicts += failure.is_conflict
+            if not failure.is_conflict or conflicts > MAX_IMMEDIATE_RETRIES:
+                dispatcher.refresh_soon()
+                yield [Message(YIELD, None, RETRY_DELAY_NS, [])]
+            error_reply = self._check_retry(failure.is_conflict, engine.ended_ns - first_ns)
+            if error_reply:
+                self._reply = error_reply
+                return
+
+    def _make_attempt(self, known: KnownLocks, is_split: bool) -> Execution:
+        coordination = self.coordination
+        attempt: Execution
+        if is_split:
+            attempt = SplitExecution(self._context)
+        else:
+            txid = coordination.make_id()
+            attempt = Coordinator(self._context, coordination, txid, known, coordination.tokens)
+            if self._client.tracker is not None:
+                attempt.read_keys = []
+        attempt.home_slot = coordination.dispatcher.find_live_slot(self._client.home_slot)
+        attempt.is_abandoned = self._is_abandoned
+        return attempt
+
+    def _is_abandoned(self) -> bool:
+        return self.is_cancelled or self._client.session.killed
+
+    def _check_retry(self, is_conflict: bool, waited_ns: int) -> bytes:
+        """Return the error that ends the request after a failed attempt, or b""."""
+        dispatcher = self.coordination.dispatcher
+        connection = self._client.connection
+        if self.is_cancelled:
+            return DROPPED
+        if is_conflict:
+            return (
+                TIMED_OUT
+                if waited_ns > max(dispatcher.timeout_ns, MIN_CONFLICT_TIMEOUT_NS)
+                else b""
+            )
+        if dispatcher.refusal:
+            return dispatcher.refusal
+        if (connection.input_ended or connection.closed) and waited_ns > HEARTBEAT_AGE_NS:
+            # The client has probably timed out, and sends the request again.
+            self._client.session.closing = True
+            return DROPPED
+        return TIMED_OUT if waited_ns > dispatcher.timeout_ns else b""
+
+    def _abort(self) -> None:
+        if self.attempt is not None:
+            for message in self.attempt.abort():
+                self.coordination.post(message.node, message.argv, None)
+
+    # Messages.
+
+    def _send(self, message: Message) -> None:
+        coordination = self.coordination
+        dispatcher = coordination.dispatcher
+        delivery = _Delivery(self, message)
+        if message.delivery == PINNED:
+            coordination.post(message.node, message.argv, delivery)
+        elif message.delivery == COMMITTING:
+            request = dispatcher.make(message.argv, message.slot, False)
+            request.receiver = delivery
+            self._client.has_transacted = True
+            dispatcher.send(coordination.pool, request)
+        elif message.delivery == YIELD:
+            coordination.start(partial(_continue_later, delivery))
+        else:
+            self._send_directly(delivery)
+
+    def _send_directly(self, delivery: _Delivery) -> None:
+        dispatcher = self.coordination.dispatcher
+        message = delivery.message
+        request = dispatcher.make(
+            message.argv, message.slot, message.delivery != DIRECT, self._client
+        )
+        request.receiver = delivery
+        pool: Pool = self._pool
+        context = message.context
+        if message.delivery == WATCH_CHECK:
+            request.group = RequestGroup([[b"MULTI"], [b"EXEC"]], False)
+            request.pinned = True
+        else:
+            assert context is not None
+            if (context.db, context.protocol) != (pool.identity.db, pool.identity.protocol):
+                identity = Identity(context.user, context.password, context.protocol, context.db)
+                pool = dispatcher.find_pool(identity)
+            command = dispatcher.engine.table.find(message.argv)
+            if type(command) is Command and command.flags & BLOCKING:
+                request.group = RequestGroup([[b"MULTI"], message.argv, [b"EXEC"]], False)
+                delivery.is_wrapped = True  # so that it does not block
+            elif self._caching_request and pool is self._pool:
+                request.group = RequestGroup([self._caching_request, message.argv], False)
+        dispatcher.send(pool, request)
+
+
+class _Delivery(Receiver):
+    """Takes the reply to a message."""
+
+    def __init__(self, job: Job, message: Message) -> None:
+        self.job = job
+        self.message = message
+        self.is_wrapped = False
+
+    def take(self, request: Request, wire: bytes) -> None:
+        coordination = self.job.coordination
+        message = self.message
+        message.origin = coordination.dispatcher.origin.run_id
+        if self.is_wrapped and wire[0] != ERROR:
+            wire = read_items(wire)[0]
+        if message.delivery == PINNED and message.argv[3] == WAIT and wire.startswith(QUEUED, 4):
+            coordination.enqueue(self)
+        else:
+            self.finish(wire)
+
+    def finish(self, wire: bytes) -> None:
+        self.message.reply = wire
+        job = self.job
+        job.missing -= 1
+        if not job.missing:
+            job.advance()
+
+
+async def _continue_later(delivery: _Delivery) -> None:
+    await trio.sleep(delivery.message.slot / 1e9)
+    dispatcher = delivery.job.coordination.dispatcher
+    dispatcher.engine.refresh()
+    delivery.finish(b"")
+    dispatcher.flush()  # no batch of the hub is running, which would do it

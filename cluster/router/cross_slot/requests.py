@@ -1,0 +1,235 @@
+"""Takes the clients' requests that need a transaction, and keeps their order in a pipeline."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from sentrio.cluster.machine.transactions.messages import WRITE
+from sentrio.cluster.machine.transactions.steps import Execution, Plan
+from sentrio.cluster.router.cross_slot.coordination import NOT_ATOMIC, Coordination
+from sentrio.cluster.router.cross_slot.keys import find_sort_patterns
+from sentrio.cluster.router.cross_slot.planner import (
+    FLUSHES,
+    can_split,
+    is_safe_to_split,
+    is_script,
+)
+from sentrio.cluster.router.cross_slot.script_keys import has_hash_tag, may_use_other_keys
+from sentrio.cluster.router.cross_slot.scripts import ScriptPlans
+from sentrio.cluster.router.cross_slot.splitting import NEEDS_ONE_NODE
+from sentrio.cluster.router.encoded import read_text
+from sentrio.cluster.router.guard import MULTI_SLOT, NO_SLOT, Client, RouterGuard
+from sentrio.node.engine.command import Command
+from sentrio.node.protocol.replies import ERROR
+from sentrio.node.protocol.resp import NO_REPLY, OK, Reply
+
+if TYPE_CHECKING:
+    from sentrio.cluster.router.broadcasting import Broadcasting
+    from sentrio.node.engine.blocking import Wait
+    from sentrio.node.engine.promises import ReplyBatch
+
+MAX_PIPELINED: Final = 16  # transactions of one client at once. More would meet each other's locks
+MAX_VERDICTS: Final = 1_000
+MAX_VERDICT_TEXT_BYTES: Final = 64 * 1024  # longer scripts are examined at each EVAL
+SCRIPTS: Final = (b"eval", b"eval_ro", b"evalsha", b"evalsha_ro", b"fcall", b"fcall_ro")
+LIBRARY_CHANGES: Final = (b"function|load", b"function|restore", b"function|flush")
+
+
+class CrossSlotRequests:
+    """Routes commands with keys in several slots, scripts, and commands that need all shards."""
+
+    def __init__(
+        self,
+        guard: RouterGuard,
+        broadcasting: Broadcasting,
+        start: Callable[[Callable[[], Awaitable[None]]], None],
+    ) -> None:
+        self.coordination = Coordination(guard.dispatcher, start)
+        self.scripts = ScriptPlans(guard.dispatcher, broadcasting)
+        self.planner = self.scripts.planner
+        self._guard = guard
+        # Whether a script may use undeclared keys, by its text or its digest.
+        self._verdicts: dict[bytes, bool] = {}
+        guard.handlers |= dict.fromkeys(SCRIPTS, self.route_script)
+        guard.handlers |= dict.fromkeys((b"sort", b"sort_ro"), self.route_sort)
+        guard.handlers |= dict.fromkeys((*FLUSHES, b"bgsave"), self.route_barrier)
+        broadcasting.reply_filters |= {
+            b"script|load": self._note_load,
+            b"script|flush": self._note_flush,
+            **dict.fromkeys(LIBRARY_CHANGES, self._note_libraries),
+            b"script|kill": partial(self._kill, False),
+            b"function|kill": partial(self._kill, True),
+        }
+
+    def route(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
+        """Route a command whose keys are in several slots."""
+        if self.must_wait(client, command, argv, is_script(command)):
+            return NO_REPLY
+        self.submit(client, self.bind(command, argv), self.find_refusal(command))
+        return NO_REPLY
+
+    def route_barrier(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
+        """Route a command that all masters execute at one instant."""
+        if self._guard.fence(client, command, argv):
+            self.submit(client, self.bind(command, argv), b"")
+        return NO_REPLY
+
+    def route_sort(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
+        """Route SORT, whose patterns may name keys of any slot."""
+        slot = self._guard.find_slot(command, argv)
+        if not self.needs_transaction(command, argv, slot):
+            return self._guard.route_to_slot(client, command, argv, slot)
+        if not self.must_wait(client, command, argv, True):
+            refusal = NEEDS_ONE_NODE if slot == MULTI_SLOT else b""
+            self.submit(client, self.bind(command, argv), refusal)
+        return NO_REPLY
+
+    def route_script(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
+        """Route a script or a function: to a node, if that has all the keys that it will use."""
+        slot = self._guard.find_slot(command, argv)
+        if slot == MULTI_SLOT:
+            return self.route(client, command, argv)
+        if self._is_unknown(command, argv, slot) and client.looked_up is not argv:
+            wait = self._guard.block(client, command, argv)
+            where = client.home_slot if slot < 0 else slot
+            take = partial(self._note_text, client, wait)
+            show = [b"SCRIPT", b"SHOW", argv[1]]
+            self._guard.ask(self.coordination.pool, show, where, take, True, client)
+            return NO_REPLY
+        if not self.needs_transaction(command, argv, slot):
+            return self._guard.route_to_slot(client, command, argv, slot)
+        if not self.must_wait(client, command, argv, True):
+            self.submit(client, partial(self._plan_in_one_slot, command, argv, slot), b"")
+        return NO_REPLY
+
+    def _plan_in_one_slot(
+        self, command: Command, argv: list[bytes], slot: int, execution: Execution
+    ) -> Plan:
+        """Return the plan of a script with keys in one slot. It is never split: a node runs it."""
+        if execution.is_atomic:
+            return (yield from self.planner.plan(execution, command, argv))
+        step = execution.make(WRITE, argv, execution.home_slot if slot < 0 else slot)
+        execution.defer(step)
+        return lambda: step.reply
+
+    # Transactions.
+
+    def bind(self, command: Command, argv: list[bytes]) -> Callable[[Execution], Plan]:
+        """Return the function that makes a command's plan."""
+        return lambda execution: self.planner.plan(execution, command, argv)
+
+    def needs_transaction(self, command: Command, argv: list[bytes], slot: int) -> bool:
+        """Return whether a command may use keys of other slots than ``slot``, that of its keys."""
+        if slot == MULTI_SLOT:
+            return True
+        if command.name.startswith(b"fcall"):
+            return slot == NO_SLOT
+        if command.name in SCRIPTS:
+            return not self._is_tagged(argv, slot) and self._may_use_other_keys(command, argv[1])
+        return any(not has_hash_tag(each.prefix) for each in find_sort_patterns(command, argv))
+
+    def find_refusal(self, command: Command) -> bytes:
+        """Return the error for a command with several slots if it cannot be atomic, or b""."""
+        if not can_split(command) or command.name.startswith(b"fcall"):
+            return NEEDS_ONE_NODE
+        return b"" if self.coordination.may_split or is_safe_to_split(command) else NOT_ATOMIC
+
+    def must_wait(
+        self, client: Client, command: Command, argv: list[bytes], has_any_keys: bool
+    ) -> bool:
+        """Return whether a transaction must wait for earlier requests. It is then routed again.
+
+        It may overlap with other transactions, since its keys are claimed (:mod:`..ordering`). If
+        it ``has_any_keys``, which are not known yet, later requests wait for it, too.
+        """
+        if has_any_keys:
+            return not self._guard.fence(client, command, argv, False)
+        if client.count > client.transactions or client.transactions >= MAX_PIPELINED:
+            self._guard.wait_for_replies(client, command, argv)
+            return True
+        return False
+
+    def submit(
+        self,
+        client: Client,
+        make_plan: Callable[[Execution], Plan],
+        refusal: bytes,
+        rewrite: Callable[[bytes], bytes] | None = None,
+    ) -> None:
+        """Execute a plan, and promise its reply to the client, after ``rewrite`` if given."""
+        batch, index = client.add()
+        client.transactions += 1
+        on_end = partial(_fulfill, client, batch, index, rewrite)
+        self.coordination.submit(client, make_plan, refusal, on_end)
+
+    # The texts of scripts.
+
+    def _is_tagged(self, argv: list[bytes], slot: int) -> bool:
+        return slot >= 0 and has_hash_tag(argv[3])
+
+    def _is_unknown(self, command: Command, argv: list[bytes], slot: int) -> bool:
+        if argv[1] in self._verdicts or not command.name.startswith(b"evalsha"):
+            return False
+        return not self._is_tagged(argv, slot) and not self.scripts.recall(argv[1])
+
+    def _may_use_other_keys(self, command: Command, word: bytes) -> bool:
+        verdict = self._verdicts.get(word)
+        if verdict is None:
+            text = self.scripts.recall(word) if command.name.startswith(b"evalsha") else word
+            verdict = may_use_other_keys(text, self._guard.dispatcher.engine.table)
+            if text:
+                self._keep_verdict(word, verdict)
+        return verdict
+
+    def _keep_verdict(self, word: bytes, verdict: bool) -> None:
+        if len(self._verdicts) >= MAX_VERDICTS:
+            self._verdicts = {}
+        if len(word) <= MAX_VERDICT_TEXT_BYTES:
+            self._verdicts[word] = verdict
+
+    def _note_text(self, client: Client, wait: Wait, wire: bytes) -> None:
+        if wire[0] != ERROR:
+            self.scripts.remember(read_text(wire))
+        elif wire.startswith((b"-ERR unknown", b"-NOPERM")):
+            self._keep_verdict(wait.argv[1], False)  # the text will never be known
+        client.looked_up = wait.argv
+        session = client.session
+        if session.blocked is wait and session.retry is not None:
+            session.engine.blocking.cancel(wait)
+            session.retry(wait.argv)
+
+    # Filters of the nodes' replies. A successful one shows that the user is permitted.
+
+    def _note_load(self, argv: list[bytes], wire: bytes) -> bytes:
+        if wire[0] != ERROR:
+            self.scripts.remember(argv[2])
+        return wire
+
+    def _note_flush(self, argv: list[bytes], wire: bytes) -> bytes:
+        if wire[0] != ERROR:
+            self.scripts.forget_all()
+        return wire
+
+    def _note_libraries(self, argv: list[bytes], wire: bytes) -> bytes:
+        if wire[0] != ERROR:
+            self.scripts.reset_libraries()
+        return wire
+
+    def _kill(self, is_function: bool, argv: list[bytes], wire: bytes) -> bytes:
+        """End the router's scripts if no node runs one. Unlike there, that undoes their writes."""
+        return OK.wire if wire.startswith(b"-NOTBUSY") and self.scripts.kill(is_function) else wire
+
+
+def _fulfill(
+    client: Client,
+    batch: ReplyBatch,
+    index: int,
+    rewrite: Callable[[bytes], bytes] | None,
+    wire: bytes,
+) -> None:
+    client.transactions -= 1
+    if rewrite is not None:
+        wire = rewrite(wire)
+    batch.fulfill(index, wire if client.admit(len(wire)) else b"")
