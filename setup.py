@@ -122,6 +122,7 @@ INTERPRETED = ["sentrio/*/*/*/component.py", "sentrio/node/types/*/registration.
 # The modules that a profile of a busy server shows. The compiler optimizes them for speed, and
 # hardly optimizes the others, which takes half the time.
 HOT = (
+    "cluster/machine/transactions/",
     "cluster/router/",
     "node/acl/selector",
     "node/acl/user",

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
-from sentrio.cluster.mode.sharing.settings import CONFIRMED, runs_at_one_node
+from sentrio.cluster.mode.sharing.scope import CONFIRMED, runs_at_one_node
 from sentrio.cluster.router import reports
 from sentrio.cluster.router.dispatcher import SKIPPED, UNCERTAIN
 from sentrio.cluster.router.guard import NO_SLOT, Client, RouterGuard

@@ -27,6 +27,7 @@ from sentrio.cluster.machine.shared_table import (
 )
 from sentrio.cluster.mode.commands.family import ClusterFamily
 from sentrio.cluster.mode.sharing.baseline import Baseline, Key
+from sentrio.cluster.mode.sharing.scope import CONFIRMED, NODE_DIRECTIVES, runs_at_one_node
 from sentrio.node.acl.users import DEFAULT, UsersFileError
 from sentrio.node.config import LoadingError, SetError
 from sentrio.node.config.syntax import decode
@@ -52,13 +53,6 @@ Recorder = Callable[[list[bytes], Reply], list[SharedEntry]]
 # How long a reply waits for nodes that are connected, but do not acknowledge.
 ACKNOWLEDGEMENT_TIMEOUT_MS: Final = 1000
 MAX_VERSIONS: Final = 50_000  # beyond this, those of deleted users are dropped
-# The beginnings of directives that name a node's own addresses, files or place.
-NODE_DIRECTIVES: Final = (
-    *("availability-zone", "bind", "cluster-announce-", "dbfilename", "dir", "metrics-", "port"),
-    *("replica-announce-", "tls-"),
-)
-# Commands that a router sends to only one of our nodes.
-CONFIRMED: Final = frozenset((b"acl|setuser", b"acl|deluser", b"script|flush"))
 CATCHING_UP: Final = Error(b"LOADING Redis is loading the dataset: the cluster's users come first")
 REQUIREPASS: Final = DIRECTIVE, b"requirepass"
 DEFAULT_USER: Final = USER, DEFAULT
@@ -68,15 +62,6 @@ KIND_NAMES: Final = {
     LOADED_SCRIPT: b"script",
     EVAL_SCRIPT: b"script",
 }
-
-
-def runs_at_one_node(command: Command, argv: list[bytes]) -> bool:
-    """Return whether a router sends a request to only one of our nodes, which passes it on."""
-    if command.name != b"config|set":
-        return command.name in CONFIRMED
-    # A new password may reach a node before the router's request does, which it would lock out.
-    names = [decode(name).lower() for name in argv[2::2]]
-    return "requirepass" in names and not any(name.startswith(NODE_DIRECTIVES) for name in names)
 
 
 class SharedSettings(Component):

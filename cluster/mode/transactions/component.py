@@ -24,6 +24,7 @@ from sentrio.cluster.machine.transactions.participant import (
 from sentrio.cluster.mode.migration.dialer import MigrationDialer, Rejected
 from sentrio.cluster.mode.transactions.guard import LockGuard
 from sentrio.cluster.mode.transactions.workspace import LOG_NAME, Workspace
+from sentrio.node.composition import NodeComponents, list_data_groups
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_ROUTE
 from sentrio.node.engine.information import Fields, Section
@@ -35,7 +36,6 @@ from sentrio.node.server.waiting import wait_for_script
 if TYPE_CHECKING:
     from sentrio.cluster.machine.state import ClusterNode
     from sentrio.cluster.mode.component import ClusterMode
-    from sentrio.node.composition import NodeComponents
     from sentrio.node.engine.command import Command
     from sentrio.node.engine.session import Session
     from sentrio.node.server.server import Server
@@ -54,7 +54,9 @@ class ShardTransactions(Component):
         self._server = server
         self._cluster = cluster
         self._node = node
-        self._workspace = Workspace(engine, self._find_source)
+        self._workspace = Workspace(
+            engine, list_data_groups(engine.keyspace.types.all), self._find_source
+        )
         self._guard = LockGuard(engine, cluster.redirector, self.participant)
         self._is_guarding = False
         self._is_loaded = False

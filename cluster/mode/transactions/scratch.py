@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
-from sentrio.node.composition import list_data_groups
-from sentrio.node.engine.command import Command
+from sentrio.node.engine.command import Command, Group
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import Database
@@ -26,7 +26,7 @@ def make_session(engine: Engine) -> Session:
 
 
 class ScratchEngine(KeyspaceObserver):
-    """Has the ``real`` engine's databases and data commands, without the limits of cluster mode.
+    """Has the ``real`` engine's databases and ``groups``, without the limits of cluster mode.
 
     After :meth:`run`, these describe what the command has done. Each entry begins with a database's
     number:
@@ -36,7 +36,7 @@ class ScratchEngine(KeyspaceObserver):
     changed   the keys that it has changed
     """
 
-    def __init__(self, real: Engine) -> None:
+    def __init__(self, real: Engine, groups: Sequence[Group]) -> None:
         super().__init__(observes_keys=True, event_classes=ALL_EVENTS)
         self.effects: list[tuple[int, list[bytes]]] = []
         self.events: list[tuple[int, bytes, bytes]] = []
@@ -47,7 +47,7 @@ class ScratchEngine(KeyspaceObserver):
         keyspace.observe(self)
         self._real = real
         self._engine = Engine(real.config, real.clock, real.log, keyspace)
-        for group in list_data_groups(keyspace.types.all):
+        for group in groups:
             self._engine.table.install(group)
         self._engine.command_log.attach(self._log)
         self._session = make_session(self._engine)

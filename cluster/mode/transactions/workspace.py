@@ -9,7 +9,7 @@ locked keys neither expire nor are evicted. So the commit finds what the drafts 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from sentrio.cluster.machine.transactions.messages import (
@@ -29,7 +29,7 @@ from sentrio.cluster.mode.transactions.drafts import Drafts, store
 from sentrio.cluster.mode.transactions.scratch import ScratchEngine, make_session
 from sentrio.node.acl.user import User
 from sentrio.node.engine import command as commands
-from sentrio.node.engine.command import Command, wrong_arity
+from sentrio.node.engine.command import Command, Group, wrong_arity
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_MEMORY, STAGE_REPLICA
 from sentrio.node.engine.meter import OVERSIZED, is_oversized
@@ -67,11 +67,15 @@ class Workspace:
     """
 
     def __init__(
-        self, engine: Engine, find_source: Callable[[Command, list[bytes]], bytes]
+        self,
+        engine: Engine,
+        data_groups: Sequence[Group],
+        find_source: Callable[[Command, list[bytes]], bytes],
     ) -> None:
         self.running = b""
         self.max_bytes = 0  # cluster-transaction-max-bytes
         self._engine = engine
+        self._data_groups = data_groups
         self._find_source = find_source
         self._session = make_session(engine)
         self._replaying = make_session(engine)
@@ -217,7 +221,7 @@ class Workspace:
 
     def _get_engine(self, is_isolated: bool) -> ScratchEngine:
         if not self._engines:
-            self._engines = [ScratchEngine(self._engine), ScratchEngine(self._engine)]
+            self._engines = [ScratchEngine(self._engine, self._data_groups) for _ in range(2)]
         scratch = self._engines[is_isolated]
         scratch.begin()
         return scratch
