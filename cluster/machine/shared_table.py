@@ -26,6 +26,8 @@ SCRIPT_FLUSH: Final = 4  # one entry, whose version is that of the last SCRIPT F
 LOADED_SCRIPT: Final = 5  # by SHA1; the value is the text
 EVAL_SCRIPT: Final = 6  # the same, for scripts that came by EVAL
 
+MAX_ROUTER_SILENCE_MS: Final = 15_000  # three announcements, after which a router counts as down
+
 MEGABYTE: Final = 1024 * 1024
 # The most entries and bytes of each kind. Beyond them, the oldest are evicted.
 LIMITS: Final = {

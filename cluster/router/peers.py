@@ -13,7 +13,7 @@ from zlib import crc32
 
 import trio
 
-from sentrio.cluster.mode.sharing.routers import MAX_SILENCE_MS
+from sentrio.cluster.machine.shared_table import MAX_ROUTER_SILENCE_MS
 from sentrio.cluster.router.upstream import UNKNOWN, ServerInstance, UpstreamNode
 from sentrio.node.acl.users import DEFAULT
 from sentrio.node.client.address import Address, parse_address
@@ -110,7 +110,9 @@ class Peers:
                 continue
             self._registrar = node
             routers = [
-                each for each in map(parse_pairs, reply) if each["silent-ms"] < MAX_SILENCE_MS
+                each
+                for each in map(parse_pairs, reply)
+                if each["silent-ms"] < MAX_ROUTER_SILENCE_MS
             ]
             addresses = [parse_address(each["address"]) for each in routers]
             return [address for address in addresses if address not in self._own_addresses]

@@ -11,7 +11,13 @@ from collections.abc import Sequence
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.machine.shared_table import NODE_BITS, ROUTER, SharedEntry, make_watermark
+from sentrio.cluster.machine.shared_table import (
+    MAX_ROUTER_SILENCE_MS,
+    NODE_BITS,
+    ROUTER,
+    SharedEntry,
+    make_watermark,
+)
 from sentrio.cluster.mode.commands.family import ClusterFamily
 from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer
 from sentrio.node.engine.command import Group
@@ -25,7 +31,6 @@ if TYPE_CHECKING:
 
 GROUP: Final = Group("cluster")
 
-MAX_SILENCE_MS: Final = 15_000  # three announcements
 RETENTION_MS: Final = 10 * 60 * 1000
 # The values of an entry, which an empty one removes.
 CONNECTED: Final = b"connected"
@@ -94,7 +99,7 @@ class RouterRegistry(ClusterFamily):
     def _describe(self, entry: SharedEntry) -> Reply:
         waited_ms = (self.engine.clock.monotonic_ns() - self._arrived_ns[entry.name]) // 1_000_000
         silent_ms = max(waited_ms, self.engine.keyspace.now - entry.time_ms)
-        is_up = entry.value == CONNECTED and silent_ms <= MAX_SILENCE_MS
+        is_up = entry.value == CONNECTED and silent_ms <= MAX_ROUTER_SILENCE_MS
         state = b"ok" if is_up else b"down"
         return Map([b"address", entry.name, b"state", state, b"silent-ms", silent_ms])
 
