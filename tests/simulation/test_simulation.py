@@ -49,6 +49,7 @@ runpy.run_module("tests.simulation", run_name="__main__", alter_sys=True)
 # `tests/long seeds` runs thousands.
 SEEDS = {
     "cluster": 3,
+    "cross-slot": 20,
     "everything": 3,
     "everything-sync": 1,
     "failovers": 1,

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Final, TextIO
 
 from tests.simulation.cluster import ClusterWorld
+from tests.simulation.cross_slot.world import CrossSlotWorld
 from tests.simulation.everything import run_everything, run_failovers, run_kills, run_synchronous
 from tests.simulation.guarded import GuardedWorld
 from tests.simulation.in_sync.world import SyncWorld
@@ -23,6 +24,7 @@ World = Callable[[int, TextIO | None], tuple[Trace, dict[str, int]]]
 
 WORLDS: Final[dict[str, World]] = {
     "cluster": ClusterWorld.run_seed,
+    "cross-slot": CrossSlotWorld.run_seed,
     "everything": run_everything,
     "everything-sync": run_synchronous,
     "failovers": run_failovers,

@@ -1,0 +1,92 @@
+"""The world ``cross-slot`` must find each of these deliberate bugs.
+
+The machines are compiled in a real installation, so their drivers take the safeguards away.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import pytest
+
+from sentrio.cluster.machine.transactions.messages import (
+    DONE,
+    IS_ABSENT,
+    LOST,
+    RELEASE,
+    TransactionRequest,
+    encode_response,
+)
+from tests.simulation.cross_slot.router import Router
+from tests.simulation.cross_slot.shard import Shard
+from tests.simulation.cross_slot.world import CrossSlotWorld
+from tests.workload.platform import Broken
+
+MAX_SEEDS: Final = 300
+TORN: Final = "not atomic"
+
+
+def hide_token(shard: Shard, _: TransactionRequest, status: bytes, replies: list[bytes]) -> bytes:
+    """The coordinator does not notice that a question has overtaken its locks."""
+    return encode_response(status, 1, replies)
+
+
+def trust_readers(
+    shard: Shard, request: TransactionRequest, status: bytes, replies: list[bytes]
+) -> bytes:
+    """A shard that was only read need not have kept its locks."""
+    if status == LOST and request.ending == RELEASE and not request.steps:
+        status = DONE
+    return encode_response(status, shard.participant.token, replies)
+
+
+def abort_alone(shard: Shard, questions: list[tuple[int, bytes]]) -> None:
+    """A prepared part aborts after a timeout."""
+    for slot, txid in questions:
+        shard.participant.learn(slot, txid, IS_ABSENT, 0)
+
+
+def move_with_decision(shard: Shard, slot: int) -> bool:
+    """A slot moves although prepared shards will ask its owner."""
+    return not shard.participant.locks.is_any_held(1 << slot)
+
+
+def rank_differently(router: Router, shard: Shard) -> str:
+    """Routers do not agree on the order of locking."""
+    return str(int(shard.name[-1]) ^ router.link % 2)
+
+
+def reply_at_once(shard: Shard, send: Callable[[], None]) -> None:
+    """Replies do not wait for the replica."""
+    send()
+
+
+def never_ask(shard: Shard, questions: list[tuple[int, bytes]]) -> None:
+    """Prepared parts wait for their coordinator."""
+
+
+BUGS: Final = [
+    (Shard, "encode", hide_token, TORN),
+    (Shard, "encode", trust_readers, "not strictly serializable"),
+    (Shard, "ask", abort_alone, TORN),
+    (Shard, "may_give_away", move_with_decision, TORN),
+    (Shard, "hold", reply_at_once, "not atomic|is lost"),
+    (Shard, "ask", never_ask, "is left with"),
+    (Router, "rank", rank_differently, "deadlock"),
+]
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "bug", "complaint"), BUGS, ids=[bug[2].__name__ for bug in BUGS]
+)
+def test_a_bug_is_found(
+    monkeypatch: pytest.MonkeyPatch, owner: type, name: str, bug: object, complaint: str
+) -> None:
+    def run_seeds() -> None:
+        for seed in range(1, MAX_SEEDS):
+            CrossSlotWorld.run_seed(seed, None)
+
+    monkeypatch.setattr(owner, name, bug)
+    with pytest.raises(Broken, match=complaint):
+        run_seeds()
