@@ -108,6 +108,21 @@ def test_a_decision_pins_its_slot_until_no_shard_is_prepared(world: CrossSlotWor
     assert not shard.participant.is_using(1)
 
 
+def test_a_prepared_shard_that_gets_the_deciders_slot_does_not_decide(
+    world: CrossSlotWorld,
+) -> None:
+    """The decider has lost its part, so its slot could move. Its requests follow that slot."""
+    shard = world.owners[0]
+    send(shard, m.TRY, m.PREPARE, [1])
+    world.owners[1] = shard
+    assert send(shard, m.MORE, m.COMMIT, [1, 0]) == m.LOST
+    while shard.participant.parts:
+        shard.participant.tick(MAX_OPEN_MS)
+        world.timeline.advance(world.timeline.now + 1)
+        assert world.timeline.now < 10, "it stays prepared"
+    assert shard.lists[0] == ()
+
+
 def begin(world: CrossSlotWorld, kind: bytes, tokens: dict[object, bytes]) -> Rounds:
     """Return the rounds of a transaction that reads or writes slots 0 and 1."""
     attempt = Coordinator(CONTEXT, Router(world, 1), b"t", KnownLocks(), tokens)

@@ -62,7 +62,7 @@ def find_serial_order(
             if length < len(versions[key]) and versions[key][length] is not reader:
                 reasons[reader, versions[key][length]] = f"does not see in {key.decode()}"
     _add_real_time(executed, reasons)
-    graph: TopologicalSorter[Vertex] = TopologicalSorter({each: () for each in executed})
+    graph: TopologicalSorter[Vertex] = TopologicalSorter(dict.fromkeys(executed, ()))
     for before, after in reasons:
         graph.add(after, before)
     try:

@@ -15,7 +15,8 @@ Invariants:
 - If the question overtakes the request that opens the part, it changes the ``token``. The
   coordinator, which compares tokens, then aborts.
 - A decision is kept until no shard is prepared for it any more.
-- Shards are addressed by a slot, which does not move while it is locked or has a decision.
+- Shards are addressed by a slot, which does not move while it is locked or has a decision. If the
+  decider's slot is at a prepared shard, the decider has therefore lost its part without committing.
 """
 
 from __future__ import annotations
@@ -205,7 +206,7 @@ class Participant:
             self._abort(part)
             return LOST
         elif part.decider >= 0:
-            return self._end_prepared(part, request.ending, replies)
+            return self._end_prepared(part, request, replies)
         elif request.locks:
             if not self._driver.may_lock(request.locks):
                 return UNAVAILABLE
@@ -253,10 +254,12 @@ class Participant:
         replies += outcome.replies
         return DONE
 
-    def _end_prepared(self, part: TransactionPart, ending: bytes, replies: list[bytes]) -> bytes:
-        if ending == COMMIT:
+    def _end_prepared(
+        self, part: TransactionPart, request: TransactionRequest, replies: list[bytes]
+    ) -> bytes:
+        if request.ending == COMMIT and not request.slots:  # with slots, it is for the decider
             replies += self._commit(part, [], False, part.since)
-        elif ending == RELEASE:
+        elif request.ending == RELEASE:
             self._abort(part)
         else:
             return LOST
@@ -380,10 +383,10 @@ class Participant:
 
     def learn(self, slot: int, txid: bytes, state: str, now: int) -> None:
         """Process what the owner of a slot has answered about a transaction."""
-        if state not in (IS_COMMITTED, IS_ABSENT):
+        if state not in (IS_COMMITTED, IS_ABSENT, IS_PREPARED):
             return
         outcome = self.outcomes.get(txid)
-        if outcome is not None and slot in outcome.slots[1:]:
+        if outcome is not None and state != IS_PREPARED and slot in outcome.slots[1:]:
             outcome.slots.remove(slot)
             outcome.is_obsolete |= len(outcome.slots) == 1
         part = self.parts.get(txid)

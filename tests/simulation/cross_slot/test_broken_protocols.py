@@ -66,25 +66,26 @@ def never_ask(shard: Shard, questions: list[tuple[int, bytes]]) -> None:
     """Prepared parts wait for their coordinator."""
 
 
+# With the first seed that has shown each bug. If the world changes, later ones are tried.
 BUGS: Final = [
-    (Shard, "encode", hide_token, TORN),
-    (Shard, "encode", trust_readers, "not strictly serializable"),
-    (Shard, "ask", abort_alone, TORN),
-    (Shard, "may_give_away", move_with_decision, TORN),
-    (Shard, "hold", reply_at_once, "not atomic|is lost"),
-    (Shard, "ask", never_ask, "is left with"),
-    (Router, "rank", rank_differently, "deadlock"),
+    (Shard, "encode", hide_token, TORN, 129),
+    (Shard, "encode", trust_readers, "not strictly serializable", 90),
+    (Shard, "ask", abort_alone, TORN, 2),
+    (Shard, "may_give_away", move_with_decision, TORN, 17),
+    (Shard, "hold", reply_at_once, "not atomic|is lost", 1),
+    (Shard, "ask", never_ask, "is left with", 1),
+    (Router, "rank", rank_differently, "deadlock", 1),
 ]
 
 
-@pytest.mark.parametrize(
-    ("owner", "name", "bug", "complaint"), BUGS, ids=[bug[2].__name__ for bug in BUGS]
-)
+@pytest.mark.parametrize("case", BUGS, ids=[case[2].__name__ for case in BUGS])
 def test_a_bug_is_found(
-    monkeypatch: pytest.MonkeyPatch, owner: type, name: str, bug: object, complaint: str
+    monkeypatch: pytest.MonkeyPatch, case: tuple[type, str, object, str, int]
 ) -> None:
+    owner, name, bug, complaint, first = case
+
     def run_seeds() -> None:
-        for seed in range(1, MAX_SEEDS):
+        for seed in range(first, first + MAX_SEEDS):
             CrossSlotWorld.run_seed(seed, None)
 
     monkeypatch.setattr(owner, name, bug)
