@@ -146,6 +146,10 @@ class Receiver:
     def take(self, request: Request, wire: bytes) -> None:
         """Take the encoded reply. The base class ignores it."""
 
+    def admit(self, size: int) -> bool:
+        """Return whether a reply of ``size`` bytes is wanted. If not, DISCARDED replaces it."""
+        return True
+
 
 class Callback(Receiver):
     """Calls a function with the encoded reply."""
@@ -759,8 +763,12 @@ class Upstream:
         if splitter.is_push or self._answered == len(self._sent):
             return
         request = self._sent[self._answered]
-        sender = request.sender
-        if request.index == SUPPRESSED or (sender is not None and not sender.admit(splitter.size)):
+        sender, receiver = request.sender, request.receiver
+        if (
+            request.index == SUPPRESSED
+            or (sender is not None and not sender.admit(splitter.size))
+            or (receiver is not None and not receiver.admit(splitter.size))
+        ):
             splitter.discard(DISCARDED)
 
     def close(self) -> None:

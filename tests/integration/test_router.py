@@ -112,60 +112,6 @@ def test_scan_finds_all_keys_of_all_nodes(client: Client) -> None:
     assert sorted(found) == sorted(names)  # type: ignore[type-var]
 
 
-def test_what_cannot_be_taken_apart_is_refused(client: Client) -> None:
-    error = client("RENAME", KEYS[0], KEYS[1])
-    assert isinstance(error, Error)
-    assert error.text.startswith(b"CROSSSLOT")
-
-
-# Requests that need `router-split yes`.
-DIVISIBLE = [
-    ["MSET", "a", "1", "b", "2"],
-    ["MGET", "a", "b"],
-    ["DEL", "a", "b"],
-    ["EXISTS", "a", "b"],
-    ["WATCH", "a", "b"],
-    ["BLPOP", "a", "b", "1"],
-    ["LMOVE", "a", "b", "LEFT", "LEFT"],
-    ["EVAL", "return 1", "2", "a", "b"],
-]
-
-
-@pytest.fixture(params=["process", "port of a node"])
-def strict_client(request: pytest.FixtureRequest, cluster: Cluster, port: int) -> Iterator[Client]:
-    """Return a client of each kind of routers, with `router-split no`."""
-    if request.param == "process":
-        with (
-            RouterProcess(cluster.nodes, "--router-split", "no") as running,
-            Client(running) as client,
-        ):
-            yield client
-        return
-    call(cluster[-1], "CONFIG", "SET", "router-split", "no")
-    try:
-        with Client(port) as client:
-            yield client
-    finally:
-        call(cluster[-1], "CONFIG", "SET", "router-split", "yes")
-
-
-def test_without_splitting_keys_must_be_in_one_slot(strict_client: Client) -> None:
-    def is_refused(reply: Reply) -> bool:
-        return isinstance(reply, Error) and reply.text.startswith(b"CROSSSLOT")
-
-    client = strict_client
-    assert client("FLUSHALL") == OK
-    for request in DIVISIBLE:
-        assert is_refused(client(*request)), request
-    replies = client.pipeline([[b"MULTI"], [b"SET", b"a", b"1"], [b"SET", b"b", b"1"], [b"EXEC"]])
-    assert is_refused(replies[-1])
-    assert client("DBSIZE") == 0
-    assert client("MSET", "{a}:1", "1", "{a}:2", "2") == OK
-    assert client("SET", "b", "3") == OK
-    assert client("MGET", "{a}:1", "{a}:2") == [b"1", b"2"]
-    assert client("DBSIZE") == 3
-
-
 def test_transactions(client: Client) -> None:
     requests = [[b"MULTI"], [b"SET", b"a", b"1"], [b"INCR", b"a"], [b"PING"], [b"EXEC"]]
     assert client.pipeline(requests)[-1] == [OK, 2, PONG]
@@ -375,8 +321,8 @@ def test_client_side_caching(router: int, client: Client) -> None:
     ("mode", "requests"),
     [
         ("OPTIN", "CLIENT CACHING YES; MULTI; PTTL a; GET a; EXEC; GET b"),
-        ("OPTIN", "CLIENT CACHING YES; MGET c a; GET b"),
-        ("OPTOUT", "CLIENT CACHING NO; MGET b c; GET a"),
+        ("OPTIN", "CLIENT CACHING YES; MGET {a}c a; GET b"),
+        ("OPTOUT", "CLIENT CACHING NO; MGET b {b}c; GET a"),
         ("OPTOUT", "CLIENT CACHING NO; PING; GET a"),
     ],
 )
@@ -388,8 +334,16 @@ def test_caching_is_chosen_for_the_next_request_of_any_kind(
         reader.pipeline([each.encode().split() for each in requests.split(";")])
         assert client("SET", "b", "1") == OK
         assert client("SET", "a", "1") == OK
-        assert reader("EXISTS", "a", "b") == Push([b"invalidate", [b"a"]])
-        assert reader.read() == 2
+        assert reader("EXISTS", "b") == Push([b"invalidate", [b"a"]])
+        assert reader.read() == 1
+
+
+def test_a_read_of_several_slots_is_not_cached(router: int, client: Client) -> None:
+    """No node tracks it, so the invalidation follows the reply at once."""
+    with Client(router, 3) as reader:
+        assert reader("CLIENT", "TRACKING", "ON") == OK
+        assert reader("MGET", "a", "b") == [NULL, NULL]
+        assert reader.read() == Push([b"invalidate", [b"a", b"b"]])
 
 
 def test_invalidations_for_another_client(router: int, client: Client) -> None:
@@ -439,7 +393,7 @@ def test_scripts_over_several_slots(client: Client) -> None:
         assert error.text.startswith(text), error
 
 
-def test_only_one_script_over_several_slots_runs_at_a_time(router: int) -> None:
+def test_scripts_over_several_slots_do_not_disturb_each_other(router: int) -> None:
     """Count with reads and writes that other scripts would disturb."""
     script = "redis.call('SET', KEYS[1], (redis.call('GET', KEYS[1]) or 0) + 1)"
     with contextlib.ExitStack() as stack:

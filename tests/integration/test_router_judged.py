@@ -1,6 +1,6 @@
 """A router in front of real servers' clusters, beside one such server, which is the judge.
 
-With `router-split no`, the judge is a cluster's node that owns all slots.
+These servers take no part in transactions, so writes to several slots need `router-split yes`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import pytest
 from sentrio.testing import Cluster, RouterProcess, ServerProcess
 from tests.clusters import REAL, make_cluster
 from tests.conftest import require_newest, require_valkey
-from tests.wire import Client, Error, Reply, call
+from tests.wire import NULL_BULK, OK, Client, Error, Reply, call
 
 KEYS = ["a", "b", "c", "d", "e", "f"]
 SCRIPT = "redis.call('INCR', KEYS[1]) return redis.call('GET', KEYS[1])"
@@ -122,12 +122,6 @@ def judge(command: list[str]) -> Iterator[ServerProcess]:
 
 
 @pytest.fixture(scope="module")
-def strict_judge(command: list[str]) -> Iterator[ServerProcess]:
-    with make_cluster([REAL], command) as cluster:
-        yield cluster.form(1)[0]
-
-
-@pytest.fixture(scope="module")
 def cluster(command: list[str]) -> Iterator[Cluster]:
     with make_cluster([REAL] * 3, command) as formed:
         yield formed.form(3)
@@ -135,13 +129,13 @@ def cluster(command: list[str]) -> Iterator[Cluster]:
 
 @pytest.fixture(scope="module")
 def router(cluster: Cluster) -> Iterator[RouterProcess]:
-    with RouterProcess(cluster.nodes) as running:
+    with RouterProcess(cluster.nodes, "--router-split", "yes") as running:
         yield running
 
 
 @pytest.fixture(scope="module")
 def strict_router(cluster: Cluster) -> Iterator[RouterProcess]:
-    with RouterProcess(cluster.nodes, "--router-split", "no") as running:
+    with RouterProcess(cluster.nodes) as running:
         yield running
 
 
@@ -175,19 +169,23 @@ def test_replies_are_those_of_one_server(
     compare(judge, router, protocol)
 
 
-@pytest.mark.parametrize("protocol", [2, 3])
-def test_without_splitting_replies_are_those_of_a_node(
-    strict_judge: ServerProcess, strict_router: RouterProcess, protocol: int
-) -> None:
-    compare(strict_judge, strict_router, protocol)
+def test_by_default_no_write_is_split(strict_router: RouterProcess) -> None:
+    def is_refused(reply: Reply) -> bool:
+        return isinstance(reply, Error) and reply.text.startswith(b"CROSSSLOT")
 
-
-def test_without_splitting_no_transaction_concerns_all_masters(
-    strict_router: RouterProcess,
-) -> None:
     with Client(strict_router) as client:
-        reply = client.pipeline([[b"MULTI"], [b"FLUSHALL"], [b"EXEC"]])[-1]
-    assert reply == Error(b"CROSSSLOT Keys in request don't hash to the same slot")
+        assert client("FLUSHALL") == OK
+        assert client("MSET", "{a}:1", "1", "{a}:2", "2") == OK
+        assert client("RPUSH", "b", "job") == 1
+        for request in ("MSET a 1 c 2", "DEL {a}:1 b", "LMOVE b a LEFT LEFT", "RENAME b a"):
+            assert is_refused(client(*request.split())), request
+        assert is_refused(client("EVAL", "return redis.call('DEL', KEYS[1])", 2, "b", "a"))
+        for commands in ([[b"SET", b"a", b"1"], [b"SET", b"c", b"1"]], [[b"FLUSHALL"]]):
+            assert is_refused(client.pipeline([[b"MULTI"], *commands, [b"EXEC"]])[-1])
+        assert client("DBSIZE") == 3
+        assert client("MGET", "{a}:1", "c") == [b"1", NULL_BULK]
+        assert client("BLPOP", "a", "b", 1) == [b"b", b"job"]
+    assert "router-split no" in strict_router.log
 
 
 @pytest.mark.parametrize("is_dedicated", [False, True])

@@ -27,7 +27,7 @@ def routed(request: pytest.FixtureRequest) -> Iterator[tuple[Cluster, int]]:
     is_port = request.param == "port of a node"
     with make_cluster([kind], require_oracle()) as cluster:
         cluster.add(cluster[0].command, *(["--router-port", str(port)] if is_port else []))
-        with RouterProcess(cluster.form(2).nodes) as router:
+        with RouterProcess(cluster.form(2).nodes, "--router-split", "yes") as router:
             yield cluster, port if is_port else router.port
 
 
@@ -46,8 +46,13 @@ def half_moved(routed: tuple[Cluster, int]) -> Iterator[HalfMoved]:
     call(source, "CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.id)
     call(source, "MIGRATE", target.ip, target.port, "{t}moved", 0, 60_000)
 
+    def is_refused() -> bool:
+        return "cmdstat_cluster|transaction" in source.info("commandstats") or bool(
+            source.info("errorstats")
+        )
+
     def complete() -> None:
-        cluster.wait_until(lambda: source.info("errorstats"), "a refusal")
+        cluster.wait_until(is_refused, "a refusal")
         call(source, "MIGRATE", target.ip, target.port, "{t}left", 0, 60_000)
         call(target, "CLUSTER", "SETSLOT", SLOT, "NODE", target.id)
         cluster.wait_for_agreement()

@@ -6,7 +6,7 @@ import re
 import select
 import socket
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 
@@ -132,7 +132,7 @@ def test_a_database_that_the_router_lacks(process: RouterProcess) -> None:
 @pytest.mark.parametrize("call", ["'SELECT', 1", "'WAIT', 9, 0", "'BLPOP', KEYS[1], 0"])
 def test_scripts_of_the_router_leave_connections_as_they_are(client: Client, call: str) -> None:
     assert client("MSET", "a", 1, "b", 2) == OK
-    assert b"not allowed from script" in text_of(client("EVAL", f"redis.call({call})", 2, "x", "y"))
+    assert client("EVAL", f"redis.call({call}) return 7", 2, "x", "y") == 7
     assert client("MGET", "a", "b") == [b"1", b"2"]
 
 
@@ -193,9 +193,9 @@ def test_a_transaction_begins_while_the_nodes_are_busy(
 def test_a_script_of_the_router_can_be_killed(router: int, client: Client) -> None:
     with Client(router) as looping:
         looping.send("EVAL", "redis.call('SET', KEYS[1], 1) while true do end", 2, "a", "b")
-        wait_until(lambda: client("EXISTS", "a"), "the start of the script")
-        assert client("SCRIPT", "KILL") == OK
+        wait_until(lambda: client("SCRIPT", "KILL") == OK, "the start of the script")
         assert b"killed" in text_of(looping.read())
+        assert client("EXISTS", "a") == 0
         assert looping("EVAL", "return 1", 2, "a", "b") == 1
 
 
@@ -217,47 +217,29 @@ def test_waiting_for_replicas_ends_with_the_client(
     wait_until(lambda: client("CLIENT", "LIST", "ID", number) == b"", "the end of the client")
 
 
-@contextmanager
-def abandoned(cluster: Cluster, router: int, is_dedicated: bool, *words: str) -> Iterator[None]:
-    """Let a client leave while the second node, which stays paused, holds up its request."""
-    call(cluster[1], "CLIENT", "PAUSE", 600_000, "WRITE")
-    try:
-        with Client(router) as leaving:
-            assert not is_dedicated or leaving("WAIT", 0, 0) == 0
-            leaving.send(*words, 0)
+@pytest.mark.parametrize("is_dedicated", [False, True])
+@pytest.mark.parametrize("words", [("BLPOP", "c", "b"), ("BRPOPLPUSH", "b", "c")], ids=" ".join)
+def test_nothing_is_taken_for_a_client_that_has_left(
+    cluster: Cluster, router: int, client: Client, is_dedicated: bool, words: tuple[str, ...]
+) -> None:
+    """It leaves while its list is locked by the transaction that adds the element."""
+    with Client(router) as leaving, Client(router) as pusher:
+        assert not is_dedicated or leaving("WAIT", 0, 0) == 0
+        number = client_id(leaving)
+        call(cluster[1], "CLIENT", "PAUSE", 600_000, "WRITE")
+        try:
+            pusher.send_raw(b"MULTI\r\nRPUSH b job\r\nSET a 1\r\nEXEC\r\n")
             cluster.wait_until(partial(count_blocked, cluster[1]), "the paused write")
+            leaving.send(*words, 0)
+            wait_until(lambda: "flags=b" in repr(call(router, "CLIENT", "LIST", "ID", number)))
             leaving.socket.shutdown(socket.SHUT_WR)
             assert leaving.read_rest() == b"*-1\r\n"
-        yield
-    finally:
-        call(cluster[1], "CLIENT", "UNPAUSE")
-
-
-@pytest.mark.parametrize("is_dedicated", [False, True])
-def test_nothing_is_popped_for_a_client_that_has_left(
-    cluster: Cluster, router: int, client: Client, is_dedicated: bool
-) -> None:
-    """It leaves while the router tries its first key. Then the second one gets an element."""
-
-    def is_observed() -> bool:
-        return cluster[0].info("clients")["tracking_clients"] != "0"
-
-    with abandoned(cluster, router, is_dedicated, "BLPOP", "a", "b"):
-        assert client("RPUSH", "b", "job") == 1
-    wait_until(lambda: not is_observed(), "the end of the router's attempt")
-    assert client("LLEN", "b") == 1
-
-
-@pytest.mark.parametrize("is_dedicated", [False, True])
-def test_a_move_is_completed_for_a_client_that_has_left(
-    cluster: Cluster, router: int, client: Client, is_dedicated: bool
-) -> None:
-    """It leaves while the router adds the element to the target."""
-    assert client("RPUSH", "b", "job") == 1
-    with abandoned(cluster, router, is_dedicated, "BRPOPLPUSH", "b", "a"):
-        assert client("LLEN", "b") == 1
-    wait_until(lambda: client("LLEN", "b") == 0, "the end of the move")
-    assert client("LRANGE", "a", 0, -1) == [b"job"]
+        finally:
+            call(cluster[1], "CLIENT", "UNPAUSE")
+        assert [pusher.read() for _ in range(4)][-1] == [1, OK]
+    assert client("EVAL", "return 1", 2, "b", "c") == 1  # behind all that waited for the locks
+    assert client("LRANGE", "b", 0, -1) == [b"job"]
+    assert client("EXISTS", "c") == 0
 
 
 def test_blocked_clients_cost_nothing_for_each_slot_that_moves() -> None:
@@ -462,7 +444,9 @@ def test_few_rights_suffice_to_wait_for_several_slots(
         assert worker("AUTH", "worker", "pw") == OK
         call(cluster[0], "CONFIG", "RESETSTAT")
         worker.send("BLPOP", "a", "b", 0)
-        cluster.wait_until(lambda: "cmdstat_lpop" in cluster[0].info("commandstats"))
+        cluster.wait_until(
+            lambda: "cmdstat_cluster|transaction_ro" in cluster[0].info("commandstats")
+        )
         assert client("RPUSH", "a", "job") == 1
         assert worker.read() == [b"a", b"job"]
 

@@ -113,6 +113,7 @@ class Execution:
 
     home_slot      where steps without keys go, if no other step has chosen a shard
     read_keys      if it is a list, plans add the keys that the client reads
+    is_private     the plan reads data that are not meant for the client's reply
     is_abandoned   returns whether the client no longer wants a reply
     """
 
@@ -121,6 +122,7 @@ class Execution:
         self.is_atomic = False
         self.home_slot = 0
         self.read_keys: list[bytes] | None = None
+        self.is_private = False
         self.is_abandoned: Callable[[], bool] = bool
         self.deferred: list[Step] = []  # not sent yet
         self._afterwards: list[Step] = []

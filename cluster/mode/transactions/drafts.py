@@ -22,12 +22,12 @@ KEY_BYTES: Final = 128  # the memory of a draft, besides its name and its value
 class Drafts:
     """The drafts of one transaction, in ``scratch``. Databases are given by their numbers."""
 
-    __slots__ = ("keys", "flushed", "_real", "_scratch")
+    __slots__ = ("keys", "flushed", "_original", "_scratch")
 
     def __init__(self, real: Keyspace, scratch: ScratchEngine) -> None:
         self.keys: set[tuple[int, bytes]] = set()  # also those that do not exist in the draft
         self.flushed: set[int] = set()  # databases whose real keys the transaction has deleted
-        self._real = real
+        self._original = real
         self._scratch = scratch.keyspace
 
     def has(self, db: int, key: bytes) -> bool:
@@ -36,7 +36,7 @@ class Drafts:
 
     def find(self, db: int, key: bytes) -> Database:
         """Return the database in which the transaction sees a key."""
-        return (self._scratch if self.has(db, key) else self._real).databases[db]
+        return (self._scratch if self.has(db, key) else self._original).databases[db]
 
     def measure(self, db: int, key: bytes) -> int:
         """Return the bytes of a copy of a key."""
@@ -84,7 +84,7 @@ class Drafts:
         count = self._scratch.databases[db].count
         if db in self.flushed:
             return count
-        real = self._real.databases[db]
+        real = self._original.databases[db]
         return (
             count + len(real) - sum([each == db and key in real.table for each, key in self.keys])
         )

@@ -45,7 +45,7 @@ class ScratchEngine(KeyspaceObserver):
         keyspace.trash = real.keyspace.trash
         keyspace.random = real.keyspace.random
         keyspace.observe(self)
-        self._real = real
+        self._original = real
         self._engine = Engine(real.config, real.clock, real.log, keyspace)
         for group in groups:
             self._engine.table.install(group)
@@ -54,7 +54,7 @@ class ScratchEngine(KeyspaceObserver):
 
     def begin(self) -> None:
         """Take the real engine's time and policy. Call this before keys are copied here."""
-        keyspace, real = self.keyspace, self._real.keyspace
+        keyspace, real = self.keyspace, self._original.keyspace
         keyspace.now = real.now
         keyspace.lfu, keyspace.lru = real.lfu, not real.lfu
         keyspace.notify_flags = real.notify_flags

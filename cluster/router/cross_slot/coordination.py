@@ -43,6 +43,7 @@ from sentrio.cluster.router.cross_slot.splitting import SplitExecution
 from sentrio.cluster.router.dispatcher import DROPPED, RETRY_DELAY_NS, UNBOUND
 from sentrio.cluster.router.encoded import read_items
 from sentrio.cluster.router.upstream import (
+    DISCARDED,
     Identity,
     Pool,
     Receiver,
@@ -266,6 +267,10 @@ class Job:
                 self._send(message)
             self.missing -= 1
 
+    def admit(self, size: int) -> bool:
+        """Return whether a node's reply of ``size`` bytes is within the client's limit."""
+        return (self.attempt is not None and self.attempt.is_private) or self._client.admit(size)
+
     def _end(self) -> None:
         del self.coordination.jobs[self]
         self._pool.ref_count -= 1
@@ -421,12 +426,18 @@ class _Delivery(Receiver):
         coordination = self.job.coordination
         message = self.message
         message.origin = coordination.dispatcher.origin.run_id
+        if wire == DISCARDED:  # the client has been disconnected, and the status is unknown
+            self.job.is_cancelled = True
+            wire = UNBOUND
         if self.is_wrapped and wire[0] != ERROR:
             wire = read_items(wire)[0]
         if message.delivery == PINNED and message.argv[3] == WAIT and wire.startswith(QUEUED, 4):
             coordination.enqueue(self)
         else:
             self.finish(wire)
+
+    def admit(self, size: int) -> bool:
+        return self.job.admit(size)
 
     def finish(self, wire: bytes) -> None:
         self.message.reply = wire

@@ -136,6 +136,7 @@ def plan_on_copies(
     fetches: dict[bytes, Step] = {}
     for key in keys:
         if key in inputs and list(runners) != [execution.group(key_slot(key))]:
+            execution.is_private = True
             fetches[key] = execution.make(FETCH, [key], key_slot(key), False)
     if fetches:
         # A command that will be denied must not move values around.

@@ -104,6 +104,7 @@ class Planner:
     def plan(self, execution: Execution, command: Command, argv: list[bytes]) -> Plan:
         """Return the plan of any command that does not concern the client's connection."""
         if is_script(command):
+            execution.is_private = True
             return (yield from self._plan_script(execution, command, argv))
         if command.name == b"migrate":
             raise StepRefused(NO_MIGRATE)
