@@ -5,7 +5,8 @@ repaired by anti-entropy (Demers et al., 1987): pings carry the table's digest, 
 sees another digest than its own sends a summary of its versions, and gets the newer entries back.
 So a node that starts, joins or was cut off catches up with its first ping.
 
-Only Sentrio's nodes take part. The messages are the payload of MODULE packets.
+Only Sentrio's nodes take part. The messages are the payload of MODULE packets, and pass through a
+:class:`MessageCipher`, because the bus authenticates nobody.
 """
 
 from __future__ import annotations
@@ -38,6 +39,23 @@ MAX_REPAIR_BYTES: Final = 256 * 1024  # in one packet, unless a single entry is 
 MIN_SUMMARY_INTERVAL_MS: Final = 500  # for each link
 
 
+class MessageCipher:
+    """Keeps unauthenticated peers from reading and forging messages. This base class trusts everyone."""
+
+    @property
+    def is_open(self) -> bool:
+        """Whether messages are exchanged in the clear."""
+        return True
+
+    def encrypt(self, message: bytes) -> bytes:
+        """Return the payload for a message, or b"" if it must not be sent."""
+        return message
+
+    def decrypt(self, link: ClusterLink, payload: bytes) -> bytes:
+        """Return the message in a payload, or b"" if its sender is not trusted."""
+        return payload
+
+
 class AntiEntropy:
     """One node's side of the exchange.
 
@@ -51,7 +69,9 @@ class AntiEntropy:
         self.on_entries: list[Callable[[list[SharedEntry]], None]] = []
         self.on_acknowledgement: list[Callable[[str, int], None]] = []
         self.on_caught_up: list[Callable[[], None]] = []
+        self.cipher = MessageCipher()
         self._machine = machine
+        self._has_been_repaired = False
         self._summarized: WeakKeyDictionary[ClusterLink, int] = WeakKeyDictionary()
 
     def publish(self, entries: Sequence[SharedEntry], is_confirmed: bool = False) -> set[str]:
@@ -61,13 +81,16 @@ class AntiEntropy:
             return set()
         peers = [node for node in self._machine.state.others() if node.flags & ADDRESSES]
         packet = self._make_packet(CONFIRMED_PUSH if is_confirmed else PUSH, stored)
+        if not packet.message:
+            return set()
         self._machine.multicast(packet, peers)
         return {node.name for node in peers if _is_reachable(node)}
 
     def compare(self, link: ClusterLink, digest: int) -> None:
         """Handle the digest in a ping of another node."""
         now = self._machine.now
-        if digest == self.table.digest:
+        # Anyone can send a digest, so at first only a repair shows that nothing is missing.
+        if digest == self.table.digest and (self._has_been_repaired or self.cipher.is_open):
             self._report_caught_up()
         elif (
             link not in self._summarized or now - self._summarized[link] >= MIN_SUMMARY_INTERVAL_MS
@@ -76,6 +99,7 @@ class AntiEntropy:
 
     def process(self, link: ClusterLink, sender: ClusterNode, payload: bytes) -> None:
         """Handle a message of a known node."""
+        payload = self.cipher.decrypt(link, payload)
         kind = payload[:1]
         try:
             entries = decode_entries(payload[1:])
@@ -96,6 +120,7 @@ class AntiEntropy:
             elif kind == PARTIAL_REPAIR and stored:
                 self._send_summary(link)
             elif kind == REPAIR:
+                self._has_been_repaired = True
                 self._report_caught_up()
 
     def _report_caught_up(self) -> None:
@@ -121,11 +146,13 @@ class AntiEntropy:
         self._send(link, REPAIR, newer)
 
     def _send(self, link: ClusterLink, kind: bytes, entries: Sequence[SharedEntry]) -> None:
-        self._machine.send(link, self._make_packet(kind, entries))
+        packet = self._make_packet(kind, entries)
+        if packet.message:
+            self._machine.send(link, packet)
 
     def _make_packet(self, kind: bytes, entries: Sequence[SharedEntry]) -> message.Packet:
         packet = self._machine.gossip.packet(message.MODULE)
-        packet.message = kind + encode_entries(entries)
+        packet.message = self.cipher.encrypt(kind + encode_entries(entries))
         return packet
 
 

@@ -27,6 +27,7 @@ from sentrio.cluster.machine.shared_table import (
 )
 from sentrio.cluster.mode.commands.family import ClusterFamily
 from sentrio.cluster.mode.sharing.baseline import Baseline, Key
+from sentrio.cluster.mode.sharing.keyring import Keyring
 from sentrio.cluster.mode.sharing.scope import CONFIRMED, NODE_DIRECTIVES, runs_at_one_node
 from sentrio.node.acl.users import DEFAULT, UsersFileError
 from sentrio.node.config import LoadingError, SetError
@@ -54,6 +55,10 @@ Recorder = Callable[[list[bytes], Reply], list[SharedEntry]]
 ACKNOWLEDGEMENT_TIMEOUT_MS: Final = 1000
 MAX_VERSIONS: Final = 50_000  # beyond this, those of deleted users are dropped
 CATCHING_UP: Final = Error(b"LOADING Redis is loading the dataset: the cluster's users come first")
+NO_SECRET: Final = (
+    b"ERR The node cannot pass this change on, because it has no password by which the others "
+    b"would know it. Give all nodes the same masterauth."
+)
 REQUIREPASS: Final = DIRECTIVE, b"requirepass"
 DEFAULT_USER: Final = USER, DEFAULT
 KIND_NAMES: Final = {
@@ -75,6 +80,7 @@ class SharedSettings(Component):
         self._scripts = node.scripts
         self._exchange = cluster.machine.anti_entropy
         self._table = self._exchange.table
+        self._keyring = self._exchange.cipher = Keyring(server.engine)
         # The version of each setting that is in effect here, whether shared or set directly.
         self._versions: dict[Key, int] = {}
         self._pending: dict[Key, SharedEntry] = {}  # received, and not applied yet
@@ -145,15 +151,19 @@ class SharedSettings(Component):
         argv: list[bytes],
     ) -> Reply:
         """Run a command's own handler, and publish the change if a router has brought it."""
-        reply = handler(ctx, argv)
-        entries = record(argv, reply)
-        for entry in entries:
-            if entry.kind in (DIRECTIVE, USER):
-                self._note_applied(entry)
-        if not entries or not _is_from_router(ctx):
-            return reply
-        is_confirmed = runs_at_one_node(command, argv) and not (ctx.deny_blocking or ctx.in_exec)
-        peers = self._exchange.publish(entries, is_confirmed)
+        is_passed_on = _is_from_router(ctx) and runs_at_one_node(command, argv)
+        if is_passed_on and self._cluster.state.others() and not self._keyring.can_send:
+            raise ReplyError(NO_SECRET)
+        is_confirmed = is_passed_on and not (ctx.deny_blocking or ctx.in_exec)
+        with self._keyring.retain():
+            reply = handler(ctx, argv)
+            entries = record(argv, reply)
+            for entry in entries:
+                if entry.kind in (DIRECTIVE, USER):
+                    self._note_applied(entry)
+            if not entries or not _is_from_router(ctx):
+                return reply
+            peers = self._exchange.publish(entries, is_confirmed)
         for entry in entries:
             self._remember(entry)
         if not is_confirmed or not peers:
