@@ -125,14 +125,14 @@ class Peers:
         port = next(filter(None, map(config.integer, ("router-port", *names))), 0)
         hosts = [host.strip("-") for host in config.values("bind")]
         host = hosts[0] if hosts and WILDCARD_ADDRESSES.isdisjoint(hosts) else ""
-        return ["CLUSTER", "ROUTERS", *(("ANNOUNCE", host, str(port)) if port else ())]
+        return ["CLUSTER", "ROUTER_ANNOUNCE", host, str(port)] if port else ["CLUSTER", "ROUTERS"]
 
     def _warn_refused(self, error: ErrorReply) -> None:
         if error.code == "NOPERM" and not self._has_warned:
             self._has_warned = True
             self._log.warning(
                 "`sentrio top` and other routers cannot find this router, because its user may not "
-                "send CLUSTER ROUTERS. Give that user +cluster|routers."
+                "announce it. Give that user +cluster|routers and +cluster|router_announce."
             )
 
     async def connect_to_node(

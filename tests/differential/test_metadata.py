@@ -102,7 +102,7 @@ NEW: Final = frozenset(
         *(b"hotkeys|reset", b"hotkeys|help"),
         *(b"commandlog|get", b"commandlog|len"),  # of Valkey 8.1
         *(b"commandlog|reset", b"commandlog|help"),
-        *(b"cluster|routers", b"cluster|settings"),  # our own
+        *(b"cluster|routers", b"cluster|router_announce", b"cluster|settings"),  # our own
     }
 )
 

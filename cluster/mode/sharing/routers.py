@@ -38,7 +38,7 @@ DISCONNECTED: Final = b"disconnected"
 
 
 class RouterRegistry(ClusterFamily):
-    """CLUSTER ROUTERS."""
+    """CLUSTER ROUTERS and CLUSTER ROUTER_ANNOUNCE."""
 
     def __init__(self, engine: Engine, cluster: ClusterMode | None) -> None:
         super().__init__(engine, cluster)
@@ -63,14 +63,13 @@ class RouterRegistry(ClusterFamily):
         "admin noscript loading stale",
         since="7.4.0",
         complexity="O(N) where N is the number of routers",
-        summary="Lists, adds or forgets the cluster's routers. Only Sentrio has this command.",
-        syntax="[action=[announce=<ANNOUNCE host port:integer> | forget=<FORGET [address]>]]",
+        summary="Lists or forgets the cluster's routers. Only Sentrio has this command.",
+        syntax="[forget=<FORGET [address]>]",
     )
     def routers(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return a map for each router: `address`, `state` (`ok` or `down`) and `silent-ms`.
 
-        ANNOUNCE adds one first. An empty host stands for that of the connection. FORGET removes one
-        router or all, until they announce themselves again.
+        FORGET removes one router or all, until they announce themselves again.
         """
         action = argv[2].lower() if len(argv) > 2 else b""
         entries = self._list_entries()
@@ -79,10 +78,27 @@ class RouterRegistry(ClusterFamily):
                 if entry.value and argv[3:] in ([], [entry.name]):
                     self._publish(self._make(entry.name, b""))
             return OK
-        if action == b"announce" and len(argv) == 5:
-            self._announce(ctx, argv[3], bounded_integer(argv[4], 1, MAX_PORT))
-        elif len(argv) > 2:
+        if len(argv) > 2:
             raise ReplyError(SYNTAX_ERROR)
+        return self._describe_all()
+
+    # It needs a right of its own, because routers send their clients' passwords to this address.
+    @GROUP.command(
+        "cluster|router_announce",
+        4,
+        "admin noscript loading stale",
+        since="7.4.0",
+        complexity="O(N) where N is the number of routers",
+        summary="Adds a router, and lists all. Only Sentrio has this command.",
+        syntax="host port:integer",
+        doc_flags=("syscmd",),
+    )
+    def announce(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Reply like CLUSTER ROUTERS. An empty host stands for that of the connection."""
+        self._announce(ctx, argv[2], bounded_integer(argv[3], 1, MAX_PORT))
+        return self._describe_all()
+
+    def _describe_all(self) -> Reply:
         return [self._describe(entry) for entry in sorted(self._list_entries()) if entry.value]
 
     def _announce(self, ctx: Session, host: bytes, port: int) -> None:
