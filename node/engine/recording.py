@@ -117,7 +117,9 @@ class RecordedStream:
         """Return the records that are not logged yet, each as ``<index> <length> <reply>``."""
         end = self.next_index
         parts: list[bytes] = []
-        for index in self._wanted:
+        wanted = self._wanted
+        # A client may name an index any number of times.
+        for index in wanted if len(wanted) < 2 else list(dict.fromkeys(wanted)):
             if index < end:
                 wire = self._replies[index - self.floor]
                 parts.append(b"%d %d %b" % (index, len(wire), wire))

@@ -84,3 +84,11 @@ def test_a_forgotten_record_raises_the_logged_floor(node: RecordedEngine) -> Non
     assert session.stream is not None
     session.stream.size = 2 * MAX_UNACKNOWLEDGED_BYTES - REPLY_OVERHEAD_BYTES
     assert node.run(session, b"INCR a", b"GET a") == [b"MULTI", b"INCR a", b"ECHO 1 ", b"EXEC"]
+
+
+def test_a_reply_is_recorded_once_however_often_it_is_named(node: RecordedEngine) -> None:
+    session = node.open()
+    assert session.stream is not None
+    for _ in range(3):
+        session.stream.keep(0)
+    assert b"ECHO 0 0 5 $-1\r\n1 4 :1\r\n" in node.run(session, b"GET a", b"INCR a")
