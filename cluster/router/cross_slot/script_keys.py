@@ -13,7 +13,8 @@ from typing import Final
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.command_table import CommandTable
 
-_COMMENT: Final = re.compile(rb"--\[(=*)\[.*?\]\1\]|--[^\n]*", re.DOTALL)
+# Any client chooses the text, so no pattern may take more than linear time.
+_COMMENT: Final = re.compile(rb"--\[(={0,16})\[.*?(?:\]\1\]|\Z)|--[^\n]*", re.DOTALL)
 # A call, with its first argument and the next one. Those may have one level of parentheses.
 _ARGUMENT: Final = rb"\s*((?:[^,()]|\([^()]*\))*)"
 _CALL: Final = re.compile(rb"\b(?:redis|server)\.p?call\s*\(" + _ARGUMENT + b",?" + _ARGUMENT)
@@ -21,9 +22,9 @@ _LITERAL: Final = re.compile(rb"""["'](\w+)["']\s*""")
 # An alias for that function, whose calls are not followed.
 _ALIAS: Final = re.compile(rb"=\s*(?:redis|server)\.p?call\b(?!\s*\()")
 _DECLARED: Final = re.compile(rb"KEYS\s*\[[^\]]*\]|unpack\s*\(\s*KEYS\b.*")
-_ASSIGNMENT: Final = re.compile(rb"((?:\w+\s*,\s*)*\w+)\s*=\s*(KEYS\b[^\n;]*)")
+_ASSIGNMENT: Final = re.compile(rb"\b((?:\w++\s*+,\s*+){0,16}+\w++)\s*+=\s*+(KEYS\b[^\n;]*)")
 _LOOP: Final = re.compile(rb"for\s+\w+\s*,\s*(\w+)\s+in\s+i?pairs\s*\(\s*KEYS\s*\)")
-_PARAMETERS: Final = re.compile(rb"\bfunction\b[^(\n]*\(([^)]*)\)")
+_PARAMETERS: Final = re.compile(rb"\bfunction\b[^(\n]{0,100}+\(([^()]*+)\)")
 _CONCATENATION: Final = b".."
 
 
