@@ -184,6 +184,8 @@ class Workspace:
         if type(command) is not Command:
             assert type(command) is Error
             raise _refuse(command.text)
+        if is_executed and not self._is_allowed(command, argv):
+            raise _refuse(b"ERR '%b' cannot be a step of a transaction" % command.name)
         if not command.accepts(len(argv)):
             raise _refuse(wrong_arity(command).text)
         if session.gate:
@@ -199,6 +201,14 @@ class Workspace:
                 command.rejected += 1
                 raise _refuse(refusal.text)
         return command
+
+    def _is_allowed(self, command: Command, argv: list[bytes]) -> bool:
+        """Return whether a step gets around neither `rename-command` nor `enable-debug-command`."""
+        if command.flags & commands.NO_MANDATORY_KEYS or command.name == b"migrate":
+            return False
+        if command.spec.keys or command.name == b"bgsave":
+            return self._is_checked or len(command.spec.keys) > 0
+        return not command.flags & commands.ADMIN and self._engine.table.find(argv) is command
 
     def _check_size(self, size: int) -> None:
         if size > self.max_bytes:
@@ -303,6 +313,9 @@ class Workspace:
                 part.size += drafts.measure(db, key)
                 self._check_size(part.size)
                 drafts.add(db, key)
+                if self._engine.keyspace.databases[db].is_expired(key):
+                    # A pause has kept it from being deleted, and the effects would find it.
+                    self._add_change(part, EFFECT, db, [b"DEL", key])
         scratch = self._get_engine(False)
         used = scratch.keyspace.used_memory
         reply = scratch.run(self._session, command, argv)

@@ -1,0 +1,116 @@
+"""What the routers and nodes use among themselves gives nobody further rights."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+
+import pytest
+
+from sentrio.cluster.machine import message
+from sentrio.cluster.machine.anti_entropy import CONFIRMED_PUSH, SUMMARY
+from sentrio.cluster.machine.shared_table import USER, SharedEntry, encode_entries
+from sentrio.testing import Cluster, RouterProcess, scale_timeout
+from tests.clusters import OURS, make_cluster
+from tests.wire import OK, Client, Error, Reply
+
+DIRECTIVES = ("--enable-debug-command", "no", "--rename-command", "KEYS", "hidden-keys")
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    """Two masters, whose password was set through a router."""
+    with make_cluster([OURS] * 2, directives=DIRECTIVES) as group:
+        group.form(2)
+        with Client(group.router) as admin:
+            assert admin("CONFIG", "SET", "requirepass", "first") == OK
+            assert admin("AUTH", "first") == OK
+            assert admin("CONFIG", "SET", "requirepass", "second") == OK
+            assert admin("AUTH", "second") == OK
+            assert admin("ACL", "SETUSER", "shared-user", "on", ">pass", "+ping") == OK
+        yield group
+
+
+@pytest.fixture
+def admin(cluster: Cluster) -> Iterator[Client]:
+    with Client(cluster[0]) as client:
+        assert client("AUTH", "second") == OK
+        yield client
+
+
+def get_error(reply: Reply) -> bytes:
+    assert isinstance(reply, Error), reply
+    return reply.text
+
+
+def test_the_bus_neither_shows_nor_accepts_users(cluster: Cluster, admin: Client) -> None:
+    with Client(cluster[1]) as other:
+        assert other("AUTH", "second") == OK
+        assert other("ACL", "USERS") == [b"default", b"shared-user"]
+        name = other("CLUSTER", "MYID")
+    assert isinstance(name, bytes)
+    user = SharedEntry(USER, b"forged", 1 << 120, b"user forged on nopass +ping")
+    packets = [message.Packet(message.MODULE, name.decode()) for _ in range(3)]
+    packets[0].message = SUMMARY
+    packets[1].message = CONFIRMED_PUSH + encode_entries([user])
+    packets[2].message = b"E\x01" + bytes(48) + packets[1].message
+    packets.append(message.Packet(message.PING, "e" * 40))
+    with socket.create_connection(("127.0.0.1", cluster[0].bus_port), scale_timeout(10)) as line:
+        line.sendall(b"".join(map(message.encode, packets)))
+        first = line.makefile("rb").read(14)
+    assert int.from_bytes(first[12:]) == message.PONG
+    assert admin("ACL", "USERS") == [b"default", b"shared-user"]
+
+
+def test_steps_follow_the_nodes_restrictions(admin: Client) -> None:
+    head = ("CLUSTER", "TRANSACTION", "id", "TRY", "", "", "RELEASE", "", "AS", 2, 0, 2, "READ")
+    for step in (("DEBUG", "HELP"), ("KEYS", "*"), ("EVAL", "return 1", 0)):
+        assert "cannot be a step" in repr(admin(*head, len(step), *step))
+        admin("CLUSTER", "TRANSACTION", "id", "MORE", "", "", "RELEASE", "")
+
+
+def test_who_may_use_the_routers_commands(cluster: Cluster, admin: Client) -> None:
+    requests = (
+        ("CLUSTER", "TRANSACTION", "id", "TRY", "", "", "RELEASE", ""),
+        ("CLUSTER", "TRANSACTION_RO", "id", "TRY", "", "", "RELEASE", ""),
+        ("CLUSTER", "TRANSACTION_FORGET", "id"),
+        ("CLUSTER", "TRANSACTION_STATUS", 0, "id"),
+        ("CLUSTER", "COMPLETIONS", "OPEN"),
+    )
+    assert admin("ACL", "SETUSER", "limited", "on", ">pass", "+@all", "~own:*") == OK
+    with Client(cluster[0]) as client:
+        for request in (*requests, ("CLUSTER", "SETTINGS"), ("CLUSTER", "ROUTERS")):
+            assert get_error(client(*request)).startswith(b"NOAUTH")
+        assert client("AUTH", "limited", "pass") == OK
+        for request in requests[:3]:
+            assert get_error(client(*request)).startswith(b"NOPERM")
+        for request in requests:
+            script = "return redis.call(unpack(ARGV))"
+            assert b"not allowed from script" in get_error(client("EVAL", script, 0, *request))
+    assert admin("ACL", "DELUSER", "limited") == 1
+
+
+def test_the_right_to_list_routers_adds_none(cluster: Cluster, admin: Client) -> None:
+    """Routers send their clients' passwords to the listed addresses."""
+    assert admin("ACL", "SETUSER", "viewer", "on", ">pass", "+cluster|routers") == OK
+    with Client(cluster[0]) as viewer:
+        assert viewer("AUTH", "viewer", "pass") == OK
+        for words in (("ROUTERS", "ANNOUNCE"), ("ROUTER_ANNOUNCE",)):
+            assert isinstance(viewer("CLUSTER", *words, "127.0.0.1", 1), Error)
+        assert isinstance(viewer("CLUSTER", "ROUTERS"), list)
+    assert admin("ACL", "DELUSER", "viewer") == 1
+
+
+def test_a_node_that_starts_catches_up_with_its_password() -> None:
+    with make_cluster([OURS] * 2) as group:
+        group.form(1, {1: 0})
+        group[1].terminate()
+        with RouterProcess(group.nodes[:1]) as router, Client(router) as admin:
+            assert admin("ACL", "SETUSER", "default", "-keys") == OK
+            assert b"same masterauth" in get_error(admin("ACL", "SETUSER", "app"))
+            assert admin("CONFIG", "SET", "masterauth", "common") == OK
+            assert admin("ACL", "SETUSER", "app") == OK
+        group[1].directives += ["--masterauth", "common"]
+        group[1].directives += ["--user", "default", "on", "nopass", "~*", "+@all", "-keys"]
+        group[1].launch()
+        group.wait_until(lambda: "app" in group[1].call("ACL", "USERS"), "the user")
