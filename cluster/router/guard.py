@@ -26,7 +26,7 @@ from sentrio.cluster.router.upstream import (
 )
 from sentrio.node.engine.admission import NEVER_QUEUED, SUBSCRIBED_ALLOWED
 from sentrio.node.engine.blocking import Wait
-from sentrio.node.engine.command import BLOCKING, PUBSUB, READONLY, Command
+from sentrio.node.engine.command import BLOCKING, NO_MANDATORY_KEYS, PUBSUB, READONLY, Command
 from sentrio.node.engine.session import GATE_MULTI, GATE_NO_TOUCH, GATE_SUBSCRIBED, Session
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
 from sentrio.node.protocol.slots import SLOTS
@@ -63,7 +63,7 @@ UNSHAREABLE: Final = frozenset(
         *(b"cluster|replicate", b"cluster|reset", b"cluster|saveconfig", b"cluster|setslot"),
         *(b"cluster|set-config-epoch", b"cluster|syncslots", b"cluster|completions"),
         *(b"cluster|transaction", b"cluster|transaction_ro", b"cluster|transaction_forget"),
-        b"cluster|transaction_status",
+        *(b"cluster|transaction_status", b"cluster|router_announce"),
     )
 )
 
@@ -340,6 +340,8 @@ class RouterGuard:
             slot = self.find_slot(command, argv)
             earlier, client.ordered_slot = client.ordered_slot, slot
             return client.count > 0 and (slot < 0 or slot != earlier)
+        if client.transactions and _may_use_unnamed_keys(client.session, command):
+            return True
         if not _publishes(client.session, command):
             return False
         # Subscribers must find what the client has written before. Messages need no wait among
@@ -567,6 +569,14 @@ def _publishes(session: Session, command: Command) -> bool:
     if command.name == b"exec" and session.transaction is not None:
         return session.transaction.flags & PUBSUB != 0
     return command.name in (b"publish", b"spublish")
+
+
+def _may_use_unnamed_keys(session: Session, command: Command) -> bool:
+    """Return whether a request is a script or SORT, or a transaction with one."""
+    if command.name == b"exec" and session.transaction is not None:
+        queue = session.transaction.queue
+        return any(_may_use_unnamed_keys(session, queued.command) for queued in queue)
+    return command.flags & NO_MANDATORY_KEYS != 0 or command.name.startswith(b"sort")
 
 
 def _is_broadcast(command: Command) -> bool:

@@ -18,7 +18,7 @@ from __future__ import annotations
 from typing import Final
 
 from sentrio.cluster.router.upstream import Request, Sender
-from sentrio.node.engine.command import ADMIN, BLOCKING, MAY_REPLICATE, READONLY, Command
+from sentrio.node.engine.command import ADMIN, BLOCKING, MAY_REPLICATE, PUBSUB, READONLY, Command
 from sentrio.node.engine.command_table import CommandTable
 from sentrio.node.engine.reply_marks import ACCESS_WRITE
 from sentrio.node.engine.session import Session
@@ -36,7 +36,9 @@ def claim_keys(
     written. If this request may be sent and may itself get TRYAGAIN, its keys are added.
     """
     keys: dict[bytes, bool] = {}
+    has_channels = False  # which may be in other slots
     if session.transaction is not None and command.name == b"exec":
+        has_channels = session.transaction.flags & PUBSUB != 0
         for queued in session.transaction.queue:
             _add_keys(keys, queued.command, queued.argv)
     else:
@@ -47,7 +49,7 @@ def claim_keys(
         for key, is_written in keys.items():
             if key in claimed and (is_written or claimed[key]):
                 return False
-    if len(keys) > 1 or command.name == b"watch":
+    if len(keys) > 1 or has_channels or command.name == b"watch":
         claimed.update(keys)
     return True
 

@@ -45,6 +45,13 @@ def is_script(command: Command) -> bool:
     return command.flags & commands.NO_MANDATORY_KEYS != 0
 
 
+def is_setting(command: Command) -> bool:
+    """Return whether a command concerns no data, and is sent after the commit."""
+    if command.spec.keys or command.name in LISTINGS:
+        return False
+    return command.flags & commands.ADMIN != 0 or command.name.startswith((b"script|", b"acl|"))
+
+
 def find_positions(command: Command, argv: list[bytes]) -> list[int]:
     """Return the positions of a request's keys. A malformed one has none: a node refuses it."""
     try:
@@ -142,13 +149,10 @@ class Planner:
             parts, merge = self._broadcasting.fan_out(command, argv)
             slots = [slot for slot, _ in parts] or slots
         is_write = _may_write(command)
-        # Settings are no data, and passwords must not reach the log of a prepared transaction.
-        is_setting = not is_global and (
-            command.flags & commands.ADMIN != 0 or command.name.startswith((b"script|", b"acl|"))
-        )
         steps = [execution.make(DEFER if is_write else READ, argv, slot) for slot in slots]
         for step in steps:
-            if is_setting:
+            # Passwords must not reach the log of a prepared transaction.
+            if is_setting(command):
                 step.is_write = True
                 execution.send_afterwards(step)
                 continue

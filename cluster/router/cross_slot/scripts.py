@@ -24,7 +24,13 @@ from sentrio.cluster.machine.transactions.steps import (
     StepContext,
     reply_with,
 )
-from sentrio.cluster.router.cross_slot.planner import FLUSHES, Planner, find_positions, lock_keys
+from sentrio.cluster.router.cross_slot.planner import (
+    FLUSHES,
+    Planner,
+    find_positions,
+    is_setting,
+    lock_keys,
+)
 from sentrio.cluster.router.encoded import read_items, read_text
 from sentrio.node.engine.arguments import script_key_count
 from sentrio.node.engine.command import MAY_REPLICATE, NOSCRIPT, READONLY, WRITE, Command
@@ -57,6 +63,9 @@ ABORTED: Final = b"ERR The script's transaction was aborted."
 TOO_SLOW: Final = (
     b"ERR The script uses keys in several slots, and has locked them for 5 s. Nothing was changed. "
     b"Make it shorter, or give its keys the same hash tag."
+)
+NO_SETTINGS: Final = (
+    b"ERR A script with keys in several slots cannot call '%b'. Send it on its own."
 )
 NOT_READ_ONLY: Final = b"ERR Can not execute a script with write flag using *_ro command."
 
@@ -165,6 +174,8 @@ class ScriptRunner(Runner):
             return make_error(run.stop)
         if command.flags & NOSCRIPT:
             return make_error(b"ERR This Redis command is not allowed from script")
+        if is_setting(command):
+            return make_error(NO_SETTINGS % command.name)
         if run.read_only and command.flags & (WRITE | MAY_REPLICATE):
             return make_error(b"ERR Write commands are not allowed from read-only scripts.")
         wire: bytes = self._worker.parent.switch((command, argv, True))
@@ -234,6 +245,8 @@ class ScriptPlans:
                 count = script_key_count(argv)
         except ReplyError as error:
             return reply_with(encode_error(error.text))
+        # The script would take a denial of an earlier command in MULTI for one of its own.
+        yield from execution.run_awaited()
         if len(self._running) >= MAX_RUNNING and execution.is_atomic:
             raise AttemptFailed(False)
         runner = self._idle.pop() if self._idle else ScriptRunner(self._engine)

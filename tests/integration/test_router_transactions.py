@@ -1,0 +1,101 @@
+"""Where transactions over several slots meet pipelines, scripts, ACL rules and pauses."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from sentrio.testing import Cluster, wait_until
+from tests.clusters import OURS, make_cluster
+from tests.wire import OK, Client, Error, Reply
+
+# The keys "b" and "c" are at the first master, and "a" is at the second.
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    with make_cluster([OURS] * 2) as group:
+        yield group.form(2)
+
+
+@pytest.fixture
+def client(cluster: Cluster) -> Iterator[Client]:
+    with Client(cluster.router) as connected:
+        assert connected("FLUSHALL") == OK
+        yield connected
+
+
+def run_pipeline(client: Client, *requests: list[Any]) -> list[Reply]:
+    for request in requests:
+        client.send(*request)
+    return [client.read() for _ in requests]
+
+
+def test_a_script_cannot_catch_the_denial_of_an_earlier_command(
+    cluster: Cluster, client: Client
+) -> None:
+    assert client("ACL", "SETUSER", "app", "on", ">pass", "+@all", "~a", "~b") == OK
+    script = "return redis.pcall('incr', KEYS[1])"
+    with Client(cluster.router) as app:
+        assert app("AUTH", "app", "pass") == OK
+        for request in (["MULTI"], ["SET", "c", 1], ["SET", "b", 1], ["EVAL", script, 1, "a"]):
+            app(*request)
+        app.send("EXEC")
+        app.send("PING")
+        app.send("PING")
+        assert "EXECABORT" in repr(app.read())
+    assert client("EXISTS", "a", "b", "c") == 0
+
+
+def test_a_script_over_several_slots_calls_no_administrative_command(client: Client) -> None:
+    reply = client("EVAL", "return redis.call('slowlog', 'len')", 2, "a", "b")
+    assert isinstance(reply, Error)
+    assert b"Send it on its own" in reply.text
+
+
+@pytest.mark.parametrize("is_script", [False, True])
+def test_a_read_does_not_overtake_a_transaction(
+    cluster: Cluster, client: Client, is_script: bool
+) -> None:
+    def count_retries() -> int:
+        return int(cluster.router.info()["router_transaction_retries"])
+
+    # The transaction waits at the node that comes first, and has no lock at the other.
+    (first, locked), (_, key) = sorted(zip(cluster.nodes, "ba", strict=True), key=lambda n: n[0].id)
+    write: list[list[Any]] = [["MULTI"], ["SET", key, 1], ["SPUBLISH", locked, "news"], ["EXEC"]]
+    read: list[Any] = ["GET", key]
+    if is_script:
+        write = [["MSET", key, 1, locked, 1]]
+        read = ["EVAL", f"return redis.call('get', '{key}')", 1, f"{{{key}}}other"]
+    before = count_retries()
+    with Client(first) as holder:
+        slot: Any = holder("CLUSTER", "KEYSLOT", locked)
+        holder("CLUSTER", "TRANSACTION", "id", "TRY", "", slot, "KEEP", "")
+        for request in write:
+            client.send(*request)
+        wait_until(lambda: count_retries() > before, "the conflict")
+        client.send(*read)
+        assert cluster.router.call("DBSIZE") >= 0  # follows the read, unless that is held back
+    assert [client.read() for _ in range(len(write) + 1)][-1] == b"1"
+
+
+def test_a_key_that_expires_during_a_pause_does_not_return(cluster: Cluster) -> None:
+    head = ["CLUSTER", "TRANSACTION_RO", "id", "TRY", "", "3300", "KEEP", ""]  # the slot of "b"
+    with Client(cluster[0]) as node:
+        assert node("DEBUG", "SET-ACTIVE-EXPIRE", 0) == OK
+        deadline_ms = int(time.time() * 1000) + 50
+        assert node("SET", "b", 41, "PXAT", deadline_ms) == OK
+        wait_until(lambda: time.time() * 1000 > deadline_ms + 1, "the deadline")
+        replies: list[Any] = run_pipeline(
+            node,
+            ["CLIENT", "PAUSE", 60_000, "WRITE"],
+            [*head, "AS", 2, 0, 2, "WRITE", 2, "INCR", "b"],
+            ["CLIENT", "UNPAUSE"],
+            ["CLUSTER", "TRANSACTION", "id", "MORE", "", "", "COMMIT", ""],
+            ["GET", "b"],
+            ["DEBUG", "SET-ACTIVE-EXPIRE", 1],
+        )
+    assert (replies[1][-1], replies[4]) == (1, b"1")
