@@ -40,7 +40,7 @@ MIN_SUMMARY_INTERVAL_MS: Final = 500  # for each link
 
 
 class MessageCipher:
-    """Keeps unauthenticated peers from reading and forging messages. This base class trusts everyone."""
+    """Keeps other peers from reading and forging messages. This base class trusts everyone."""
 
     @property
     def is_open(self) -> bool:
