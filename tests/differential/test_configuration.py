@@ -35,8 +35,8 @@ FURTHER_VALUES = {
 OWN = {
     "busy-poll-us",
     *("metrics-port", "metrics-bind"),
-    "cluster-announce-for",
-    *("cluster", "router-port", "router-timeout", "router-split"),
+    *("cluster-announce-for", "cluster-transaction-max-bytes"),
+    *("cluster", "router-port", "router-timeout", "router-split", "router-order"),
     "router-patience",  # retired: ok
     *("sync-replication", "min-sync-replicas", "sync-eligible", "sync-replica-timeout"),
     *("sync-sentinels", "sync-sentinel-user", "sync-sentinel-pass"),

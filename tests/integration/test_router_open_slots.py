@@ -47,9 +47,9 @@ def half_moved(routed: tuple[Cluster, int]) -> Iterator[HalfMoved]:
     call(source, "MIGRATE", target.ip, target.port, "{t}moved", 0, 60_000)
 
     def is_refused() -> bool:
-        return "cmdstat_cluster|transaction" in source.info("commandstats") or bool(
-            source.info("errorstats")
-        )
+        """A transaction's refusal is a status, and counts as no error."""
+        has_transaction = any("transaction" in name for name in source.info("commandstats"))
+        return has_transaction or bool(source.info("errorstats"))
 
     def complete() -> None:
         cluster.wait_until(is_refused, "a refusal")

@@ -231,7 +231,9 @@ def test_nothing_is_taken_for_a_client_that_has_left(
             pusher.send_raw(b"MULTI\r\nRPUSH b job\r\nSET a 1\r\nEXEC\r\n")
             cluster.wait_until(partial(count_blocked, cluster[1]), "the paused write")
             leaving.send(*words, 0)
-            wait_until(lambda: "flags=b" in repr(call(router, "CLIENT", "LIST", "ID", number)))
+            wait_until(
+                lambda: "flags=b" in repr(client("CLIENT", "LIST", "ID", number)), "its wait"
+            )
             leaving.socket.shutdown(socket.SHUT_WR)
             assert leaving.read_rest() == b"*-1\r\n"
         finally:
