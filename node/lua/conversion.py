@@ -114,20 +114,61 @@ def _make_typed(reply: Reply, kind: type) -> Value:
 
 def _read(wire: bytes, protocol: int) -> Value:
     """Return the value of an encoded reply."""
+    if protocol == 3:
+        return make_value(_parse(wire, 0)[0], 3)  # hiredis does not tell RESP3's types apart
     import hiredis  # few scripts get such a reply
 
     reader = hiredis.Reader()
     reader.feed(wire)
-    return _make_plain(reader.gets(), protocol)
+    return _make_plain(reader.gets())
 
 
-def _make_plain(reply: object, protocol: int) -> Value:
+def _parse(wire: bytes, at: int) -> tuple[Reply, int]:
+    """Return the reply that begins at a position, and the position after it."""
+    end = wire.index(b"\r\n", at)
+    kind, head = wire[at : at + 1], wire[at + 1 : end]
+    at = end + 2
+    if kind in b"$=*%~>" and head == b"-1":
+        return None, at
+    if kind in b"$=":
+        end = at + int(head)
+        if kind == b"=":
+            return Verbatim(wire[at + 4 : end], wire[at : at + 3]), end + 2
+        return wire[at:end], end + 2
+    if kind not in b"*%|~>":
+        return _parse_simple(kind, head), at
+    items: list[Reply] = []
+    for _ in range(int(head) * (2 if kind in b"%|" else 1)):
+        item, at = _parse(wire, at)
+        items.append(item)
+    if kind == b"|":
+        return _parse(wire, at)  # scripts do not see attributes
+    if kind == b"%":
+        return Map(items), at
+    return SetReply(items) if kind == b"~" else items, at
+
+
+def _parse_simple(kind: bytes, text: bytes) -> Reply:
+    if kind == b":":
+        return int(text)
+    if kind == b",":
+        return float(text)
+    if kind == b"#":
+        return text == b"t"
+    if kind == b"(":
+        return BigNumber(text)
+    if kind == b"_":
+        return None
+    return Error(text) if kind == b"-" else Status(text)
+
+
+def _make_plain(reply: object) -> Value:
     if reply is None:
-        return None if protocol == 3 else False
+        return False
     if isinstance(reply, (list, set)):
-        return [_make_plain(item, protocol) for item in reply]
+        return [_make_plain(item) for item in reply]
     if isinstance(reply, dict):
-        fields = {key: _make_plain(value, protocol) for key, value in reply.items()}
+        fields = {key: _make_plain(value) for key, value in reply.items()}
         return {b"map": fields}
     if isinstance(reply, Exception):
         return make_error(str(reply).encode())
