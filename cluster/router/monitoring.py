@@ -31,6 +31,7 @@ from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply
 from sentrio.node.services.diagnostics.monitor import format_line
 
 if TYPE_CHECKING:
+    from sentrio.cluster.router.cross_slot.scripts import ScriptPlans
     from sentrio.cluster.router.guard import Client, RouterGuard
     from sentrio.cluster.router.peers import Peers
     from sentrio.node.engine.blocking import Wait
@@ -55,11 +56,13 @@ class Monitoring:
         self,
         guard: RouterGuard,
         peers: Peers,
+        scripts: ScriptPlans,
         start: Callable[[Callable[[], Awaitable[None]]], None],
     ) -> None:
         self.dispatcher = guard.dispatcher
         self.peers = peers
         self._guard = guard
+        self._scripts = scripts
         self._engine = guard.dispatcher.engine
         self._start = start
         self._feeds: dict[Session, MonitorFeed] = {}
@@ -73,6 +76,7 @@ class Monitoring:
         if client.session not in self._feeds:
             if not self._feeds:
                 self._engine.guards.add(STAGE_ROUTER_MONITOR, self._observe)
+                self._scripts.on_call = self._send_line
             feed = MonitorFeed(self, client, self._guard.block(client, command, argv))
             self._feeds[client.session] = feed
             self._start(feed.run)
@@ -88,6 +92,7 @@ class Monitoring:
             session.set_gate(GATE_NO_KEYSPACE, False)
             if not self._feeds:
                 self._engine.guards.remove(self._observe)
+                self._scripts.on_call = None
                 self._last_requests = {}
 
     def _observe(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
@@ -120,7 +125,10 @@ class Monitoring:
         if command.name == b"select" and len(argv[1]) < 10 and argv[1].isdigit():
             if int(argv[1]) < len(self._engine.keyspace.databases):
                 database = int(argv[1])
-        line = format_line(session, database, _redact(command, argv))
+        self._send_line(session, database, _redact(command, argv))
+
+    def _send_line(self, session: Session, database: int, argv: list[bytes]) -> None:
+        line = format_line(session, database, argv)
         for feed in self._feeds.values():
             feed.send(line)
 

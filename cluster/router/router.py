@@ -121,7 +121,7 @@ class Router(Component):
         TransactionRouter(self.guard, self.cross_slot, self.broadcasting)
         clients = ClusterClients(self.guard, self.logins, self._peers, self._start)
         self.broadcasting.observers[b"acl|deluser"] = clients.disconnect_users
-        self._monitoring = Monitoring(self.guard, self._peers, self._start)
+        self._monitoring = Monitoring(self.guard, self._peers, self.cross_slot.scripts, self._start)
         Caching(self.guard)
         Cursors(self.guard)
         self._subscriptions = Subscriptions(self.guard)

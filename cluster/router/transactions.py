@@ -35,7 +35,7 @@ from sentrio.cluster.router.upstream import (
     Callback,
     RequestGroup,
 )
-from sentrio.node.engine.command import ADMIN, READONLY, Command
+from sentrio.node.engine.command import ADMIN, NO_MANDATORY_KEYS, NOSCRIPT, READONLY, WRITE, Command
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, NULL_ARRAY, OK, Encoded, Reply, encode
 
@@ -53,6 +53,10 @@ NOT_QUEUED: Final = frozenset(
         *(b"auth", b"hello", b"psubscribe", b"punsubscribe", b"ssubscribe", b"subscribe"),
         *(b"sunsubscribe", b"unsubscribe", b"client|reply", *UNSHAREABLE),
     )
+)
+STALE_FUNCTION: Final = (
+    b"FCALL follows a change of the libraries, which it would not see. Send FUNCTION before "
+    b"MULTI.\r\n"
 )
 NO_CHANGE: Final = b"*0\r\n"  # an empty transaction's reply, unless a watched key has changed
 
@@ -134,6 +138,9 @@ class TransactionRouter:
             elif self._cross_slot.must_wait(client, command, argv, has_any_keys):
                 return NO_REPLY
         session.discard_transaction()
+        if _calls_changed_function(queue):
+            self._end_watches(client)
+            return Encoded(ABORTED + STALE_FUNCTION)
         for queued in queue:
             if self._is_refused(queued.command):
                 self._end_watches(client)
@@ -299,6 +306,19 @@ class _TransactionPlan:
             session.db = session.engine.keyspace.databases[db]
             self._client.pool_is_current = False
         return wire
+
+
+def _calls_changed_function(queue: list[QueuedCommand]) -> bool:
+    """Return whether FCALL follows a change of libraries, which is deferred until the commit."""
+    is_changed = False
+    for queued in queue:
+        command = queued.command
+        if command.flags & NO_MANDATORY_KEYS:
+            if is_changed and command.name.startswith(b"fcall"):
+                return True
+        elif command.flags & NOSCRIPT and command.flags & WRITE:
+            is_changed = is_changed or command.name.startswith(b"function|")
+    return False
 
 
 def _is_client(command: Command) -> bool:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from sentrio.testing import Cluster, wait_until
+from sentrio.testing import Cluster, ServerProcess, wait_until
 from tests.clusters import OURS, make_cluster
 from tests.wire import OK, Client, Error, Reply
 
@@ -99,3 +99,46 @@ def test_a_key_that_expires_during_a_pause_does_not_return(cluster: Cluster) -> 
             ["DEBUG", "SET-ACTIVE-EXPIRE", 1],
         )
     assert (replies[1][-1], replies[4]) == (1, b"1")
+
+
+@pytest.mark.parametrize(
+    "calls",
+    [
+        "redis.call('zadd', 'b', 1.5, 'm') return redis.call('zscore', 'b', 'm').double * 2",
+        "redis.call('zadd', 'b', 1.5, 'm') return redis.call('zunion', 2, 'a', 'b', 'withscores')",
+        "redis.call('sadd', 'b', 'm') return redis.call('sunion', 'a', 'b').set",
+        "redis.call('sadd', 'b', 'm') return redis.call('smembers', 'b')",
+        "redis.call('hset', 'b', 'f', 1) return redis.call('hgetall', 'b')",
+        "redis.call('set', 'b', '') return redis.call('mget', 'b', 'a', 'b')",
+        "redis.call('set', 'b', 1) return redis.call('memory', 'usage', 'b')",
+        "return redis.call('info', 'none').verbatim_string.format",
+    ],
+)
+def test_a_script_gets_the_values_of_one_server(
+    client: Client, node: ServerProcess, calls: str
+) -> None:
+    request: list[Any] = ["EVAL", f"redis.setresp(3) {calls}", 2, "a", "b"]
+    with Client(node, 3) as single:
+        client("HELLO", 3)
+        assert client(*request) == single(*request)
+
+
+def test_no_function_is_called_after_a_change_of_libraries(client: Client) -> None:
+    library = "#!lua name=l\nredis.register_function('f', function() return 1 end)"
+    replies = run_pipeline(
+        client, ["MULTI"], ["FUNCTION", "LOAD", library], ["FCALL", "f", 1, "a"], ["EXEC"]
+    )
+    assert "EXECABORT" in repr(replies[-1])
+    assert client("FUNCTION", "LIST") == []
+
+
+def test_monitor_shows_a_scripts_commands_once(cluster: Cluster, client: Client) -> None:
+    with Client(cluster.router) as monitor, Client(cluster[0]) as direct:
+        assert monitor("MONITOR") == OK
+        assert client("EVAL", "redis.call('incr', 'b') return redis.call('get', 'b')", 2, "a", "b")
+        assert direct("GET", "c") != b""  # follows what that node has shown
+        lines: list[str] = []
+        while not lines or '"GET" "c"' not in lines[-1]:
+            lines.append(repr(monitor.read()))
+    shown = [line[line.index("[") :].rstrip("')") for line in lines[1:-1]]
+    assert shown == ['[0 lua] "incr" "b"', '[0 lua] "get" "b"']

@@ -7,6 +7,7 @@ from typing import Final
 
 from sentrio.node.engine.command import Command, Group
 from sentrio.node.engine.engine import Engine
+from sentrio.node.engine.proxies import ROUTER_NAME
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.observer import KeyspaceObserver
@@ -22,6 +23,7 @@ def make_session(engine: Engine) -> Session:
     """Return a session for the commands of transactions. It never blocks, and time stands still."""
     session = Session(engine, SESSION_ID, engine.keyspace.databases[0])
     session.in_exec = True
+    session.info.name = ROUTER_NAME  # the router reports these commands to its monitors
     return session
 
 
@@ -75,6 +77,8 @@ class ScratchEngine(KeyspaceObserver):
         session.gate = client.gate
         engine.command_log.selected = -1
         own = engine.table.find(command.name.split(b"|"))
+        if command.name == b"memory|usage":
+            own = command  # it needs nothing but the session's database
         if type(own) is not Command:
             raise ValueError(f"{command.name!r} cannot run on copies of keys")
         return engine.call(session, own, argv)

@@ -7,7 +7,7 @@ nothing that it has done was visible. An error of the script keeps its earlier w
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any, Final
 
 import greenlet
@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from sentrio.cluster.router.broadcasting import Broadcasting
     from sentrio.cluster.router.dispatcher import Dispatcher
     from sentrio.node.engine.engine import Engine
+    from sentrio.node.engine.session import Session
     from sentrio.node.lua.interpreter import Interpreter
 
 TIME_SLICE_NS: Final = 5_000_000  # for which Lua runs before the router does other work
@@ -186,10 +187,14 @@ class ScriptRunner(Runner):
 
 
 class ScriptPlans:
-    """Makes the plans of scripts, and has the ``planner`` for all commands."""
+    """Makes the plans of scripts, and has the ``planner`` for all commands.
+
+    ``on_call`` gets a script's client, the database and the request of each call (MONITOR).
+    """
 
     def __init__(self, dispatcher: Dispatcher, broadcasting: Broadcasting) -> None:
         self.planner = Planner(dispatcher, broadcasting, self.plan)
+        self.on_call: Callable[[Session, int, list[bytes]], None] | None = None
         self._engine = dispatcher.engine
         self._idle: list[ScriptRunner] = []
         self._running: dict[ScriptRunner, None] = {}
@@ -309,6 +314,8 @@ class ScriptPlans:
                 yield [Message(YIELD, None, 0, [])]
             else:
                 old = execution.context
+                if self.on_call is not None and call[2]:
+                    self.on_call(runner.client, old.db, call[1])
                 if old.protocol != runner.client.protocol:
                     protocol = runner.client.protocol
                     execution.context = StepContext(old.db, protocol, old.user, old.password)

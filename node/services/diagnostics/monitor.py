@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.command import ADMIN, SKIP_MONITOR, Command, Group
 from sentrio.node.engine.component import Component
-from sentrio.node.engine.proxies import is_internal
+from sentrio.node.engine.proxies import ROUTER_NAME, is_internal
 from sentrio.node.engine.session import GATE_NO_KEYSPACE, GATE_REPLY, REPLY_OFF, Session
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
 from sentrio.node.protocol.words import quote
@@ -54,7 +54,7 @@ class Monitor(Component):
         line = format_line(session, session.db.index, argv)
         for monitor in self.sessions:
             # Routers report their clients' requests themselves, and get what they cannot see.
-            if monitor.is_proxy and session.id and (session.is_routed or is_internal(session)):
+            if monitor.is_proxy and _is_hidden_from_routers(session):
                 continue
             if not (monitor.gate & GATE_REPLY and monitor.reply_mode == REPLY_OFF):
                 monitor.send(line)
@@ -78,6 +78,12 @@ class Monitor(Component):
         ctx.monitor = True
         ctx.set_gate(GATE_NO_KEYSPACE, True)
         return OK
+
+
+def _is_hidden_from_routers(session: Session) -> bool:
+    if not session.id:  # a script's command, or an effect of a transaction over several slots
+        return session.info.name == ROUTER_NAME
+    return session.is_routed or is_internal(session)
 
 
 def format_line(session: Session, database: int, argv: list[bytes]) -> bytes:
