@@ -61,6 +61,13 @@ REROUTED: Final = (
         b"CLUSTERDOWN The cluster is down",
         b"ERR Script attempted to execute a command while the cluster is down",
     ),
+    (
+        b"TRYAGAIN The slot is locked",
+        (
+            b"ERR Script attempted to access an undeclared key in another slot, which a "
+            b"transaction has locked. Declare the key, or give all keys the same hash tag."
+        ),
+    ),
 )
 
 _CHECKS: Final = Group("scripting")

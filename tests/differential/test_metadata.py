@@ -95,6 +95,8 @@ NEW: Final = frozenset(
         *(b"delifeq", b"cluster|flushslot", b"clusterscan"),  # of Valkey 9
         b"cluster|slot-stats",  # of Redis 8.2 and Valkey 8
         b"cluster|completions",  # our own
+        *(b"cluster|transaction", b"cluster|transaction_ro"),
+        *(b"cluster|transaction_forget", b"cluster|transaction_status"),
         *(b"cluster|migrateslots", b"cluster|getslotmigrations"),  # of Valkey 9
         *(b"cluster|cancelslotmigrations", b"cluster|syncslots"),
         *(b"cluster|migration", b"trimslots"),  # of Redis 8.4

@@ -142,3 +142,14 @@ def test_monitor_shows_a_scripts_commands_once(cluster: Cluster, client: Client)
             lines.append(repr(monitor.read()))
     shown = [line[line.index("[") :].rstrip("')") for line in lines[1:-1]]
     assert shown == ['[0 lua] "incr" "b"', '[0 lua] "get" "b"']
+
+
+def test_a_nodes_script_does_not_see_a_locked_key(cluster: Cluster) -> None:
+    with Client(cluster[0]) as direct:
+        slot: Any = direct("CLUSTER", "KEYSLOT", "c")
+        replies = run_pipeline(
+            direct,
+            ["CLUSTER", "TRANSACTION", "id", "TRY", "", slot, "KEEP", ""],
+            ["EVAL", "return redis.call('get', 'c')", 1, "b"],
+        )
+    assert "Declare the key" in repr(replies[1])
