@@ -27,6 +27,7 @@ from bench.load import (
 )
 from bench.machine import describe
 from bench.memory import SHAPES, measure_empty_memory, measure_memory
+from bench.one_server import examine_one_server
 from bench.replication import examine_replicas, examine_replicated_writes
 from bench.report import Report
 from bench.resharding import KEY_BY_KEY, examine_resharding
@@ -169,8 +170,11 @@ ROUTER_METHOD = (
     "`python -m bench --router` measures a router in front of a node that owns all slots, beside "
     "the same node without it, with redis-benchmark, in {rounds} rounds of about {seconds:g} s "
     "each, within which the two alternate about every 0.15 s; medians. `Redis` stands for the node "
-    "here. All processes share the machine's cores, so "
-    "on two cores redis-benchmark, the router and the node compete for them."
+    "here. All processes share the machine's cores, so on two cores redis-benchmark, the router "
+    "and the node compete for them. In the last table, each shard has a replica in sync and "
+    "append-only files, and the two sides alternate once a round. twemproxy is Debian's "
+    "nutcracker, in front of the same master. A router splits MGET if it lacks the right to "
+    "coordinate transactions."
 )
 
 TYPE_METHOD = (
@@ -462,6 +466,7 @@ def main(
             found, duels = examine_router(ours, rounds, seconds, progress.print)
             report.comparisons += found
             report.cluster += duels
+            report.one_server = examine_one_server(ours, rounds, seconds, progress.print)
         if data_types and newer is not None:
             count = 100_000 if quick else 1_000_000
             found, weights = examine_types(

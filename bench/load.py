@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, astuple, dataclass
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import psutil
 
@@ -210,6 +210,16 @@ class Comparison:
         return {**asdict(self), "ratio": self.ratio, "reached": self.reached}
 
 
+class Listener(Protocol):
+    """A process that serves clients at a port of this machine."""
+
+    @property
+    def pid(self) -> int: ...
+
+    @property
+    def port(self) -> int: ...
+
+
 class Contender:
     """A server that is being measured."""
 
@@ -251,15 +261,22 @@ class Contender:
 
     def send(self, workload: Workload, setting: Setting, count: int) -> Figures:
         """Send ``count`` requests, and return their figures."""
-        before = processor_seconds([self.server])
-        row = _benchmark(self.server.port, workload, setting, count, self.options)
-        spent = processor_seconds([self.server]) - before
-        return Figures(
-            rate=float(row["rps"]),
-            p50=float(row["p50_latency_ms"]),
-            p99=float(row["p99_latency_ms"]),
-            cpu=spent / count * 1e6,
-        )
+        return send_load(self.server, workload, setting, count, self.options)
+
+
+def send_load(
+    server: Listener, workload: Workload, setting: Setting, count: int, options: Sequence[str] = ()
+) -> Figures:
+    """Send ``count`` requests with redis-benchmark, and return their figures."""
+    before = processor_seconds([server])
+    row = _benchmark(server.port, workload, setting, count, options)
+    spent = processor_seconds([server]) - before
+    return Figures(
+        rate=float(row["rps"]),
+        p50=float(row["p50_latency_ms"]),
+        p99=float(row["p99_latency_ms"]),
+        cpu=spent / count * 1e6,
+    )
 
 
 @contextmanager
@@ -274,7 +291,7 @@ def start_contenders(
         yield Contender(our_server), Contender(their_server)
 
 
-def processor_seconds(servers: Sequence[ServerProcess]) -> float:
+def processor_seconds(servers: Sequence[Listener]) -> float:
     """Return the processor time that all the servers together have used so far."""
     times = [psutil.Process(server.pid).cpu_times() for server in servers]
     return float(sum(each.user + each.system for each in times))

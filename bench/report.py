@@ -144,6 +144,7 @@ class Report:
         self.durability: list[Duel] = []
         self.replication: list[Duel] = []
         self.sync: list[Duel] = []
+        self.one_server: list[Duel] = []
         self.cluster: list[Duel] = []
         self.sentinels: list[Duel] = []
         self.introspection: list[Duel] = []
@@ -171,6 +172,9 @@ class Report:
         if self.sync:
             columns = ["what", "with it", "other", *DUEL_COLUMNS[3:]]
             found.append(("Synchronous replication", columns, duel_rows(self.sync)))
+        if self.one_server:
+            columns = ["what", "first", "second", *DUEL_COLUMNS[3:]]
+            found.append(("Exactly once, and atomic", columns, duel_rows(self.one_server)))
         if self.fixtures:
             found.append(
                 ("Fixtures", STALL_COLUMNS[:-1], [r[:-1] for r in stall_rows(self.fixtures)])
@@ -215,6 +219,7 @@ class Report:
             "durability": [each.as_dict() for each in self.durability],
             "replication": [each.as_dict() for each in self.replication],
             "sync": [each.as_dict() for each in self.sync],
+            "one_server": [each.as_dict() for each in self.one_server],
             "cluster": [each.as_dict() for each in self.cluster],
             "sentinels": [each.as_dict() for each in self.sentinels],
             "introspection": [each.as_dict() for each in self.introspection],

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import select
-import socket
-import time
 from collections.abc import Callable
-from contextlib import ExitStack
 from typing import Final
 
 from bench.duel import Duel
+from bench.exchanges import measure_exchanges
 from bench.load import Contender, Figures, Setting, Workload, fill_strings
 from bench.rounds import measure_medians, run_rounds
 from sentrio.testing import SENTINEL, Sentinels, ServerProcess
@@ -94,7 +91,10 @@ def _compare_with_wait(
         loads["sent after its reply"] = (theirs, [write, wait])
 
     def measure(name: str) -> float:
-        return _count_writes(*loads[name], setting, seconds)
+        server, steps = loads[name]
+        depth = setting.pipeline
+        steps = [(request * depth, reply * depth) for request, reply in steps]
+        return depth * measure_exchanges(server, [steps] * setting.clients, seconds)
 
     our_rate, *rates = measure_medians(measure, list(loads), rounds)
     return [
@@ -108,37 +108,3 @@ def _compare_with_wait(
         )
         for name, rate in zip(list(loads)[1:], rates, strict=True)
     ]
-
-
-def _count_writes(
-    server: ServerProcess, steps: list[tuple[bytes, bytes]], setting: Setting, seconds: float
-) -> float:
-    """Return the writes per second, for a write that takes these (request, reply) round trips.
-
-    redis-benchmark cannot send two commands in turn.
-    """
-    steps = [(request * setting.pipeline, reply * setting.pipeline) for request, reply in steps]
-    with ExitStack() as stack:
-        poller = stack.enter_context(select.epoll())
-        clients: dict[int, tuple[socket.socket, bytearray]] = {}
-        for _ in range(setting.clients):
-            sock = stack.enter_context(socket.create_connection(server.address))
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            clients[sock.fileno()] = (sock, bytearray())
-            poller.register(sock, select.EPOLLIN)
-        completed = dict.fromkeys(clients, 0)  # round trips
-        began = time.perf_counter()
-        for sock, _ in clients.values():
-            sock.sendall(steps[0][0])
-        while (elapsed := time.perf_counter() - began) < seconds:
-            for descriptor, _ in poller.poll(seconds):
-                sock, received = clients[descriptor]
-                received += sock.recv(4096)
-                expected = steps[completed[descriptor] % len(steps)][1]
-                if received == expected:
-                    received.clear()
-                    completed[descriptor] += 1
-                    sock.sendall(steps[completed[descriptor] % len(steps)][0])
-                elif not received or not expected.startswith(received):
-                    raise RuntimeError(f"{server.name} replied {bytes(received)!r}")
-    return sum(completed.values()) / len(steps) * setting.pipeline / elapsed

@@ -1,0 +1,131 @@
+"""The router's promises for keys in several slots, on real processes without faults."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+
+import pytest
+
+from sentrio.testing import Cluster, RouterProcess
+from tests.clusters import OURS, count_blocked, make_cluster
+from tests.wire import NULL_BULK, OK, Client, Error, Reply, call, encode
+
+SELL = """
+if tonumber(redis.call('GET', KEYS[1])) < 1 then return 0 end
+redis.call('DECR', KEYS[1])
+return redis.call('RPUSH', KEYS[2], ARGV[1])
+"""
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    """Two masters. The keys b and c belong to the first one, and a to the second."""
+    with make_cluster([OURS] * 2) as formed:
+        yield formed.form(2)
+
+
+@pytest.fixture(scope="module")
+def ordered(cluster: Cluster) -> Iterator[RouterProcess]:
+    with RouterProcess(cluster.nodes, "--router-order", "full") as running:
+        yield running
+
+
+@pytest.fixture
+def client(cluster: Cluster) -> Iterator[Client]:
+    with Client(cluster.router) as connected:
+        assert connected("FLUSHALL") == OK
+        yield connected
+
+
+@contextmanager
+def held_up(cluster: Cluster, client: Client, requests: str) -> Iterator[None]:
+    """Send a pipeline whose first write waits at the second master until the block ends."""
+    call(cluster[1], "CLIENT", "PAUSE", 600_000, "WRITE")
+    try:
+        client.send_raw(b"".join(encode(each.split()) for each in requests.split(";")))
+        cluster.wait_until(partial(count_blocked, cluster[1]), "the paused write")
+        yield
+    finally:
+        call(cluster[1], "CLIENT", "UNPAUSE")
+
+
+def text_of(reply: Reply) -> bytes:
+    assert isinstance(reply, Error), reply
+    return reply.text
+
+
+def test_the_last_item_is_sold_once(
+    cluster: Cluster, ordered: RouterProcess, client: Client
+) -> None:
+    with ExitStack() as stack:
+        buyers = [stack.enter_context(Client(each)) for each in (cluster.router, ordered) * 2]
+        for sold in range(1, 31):
+            assert client("SET", "a", 1) == OK
+            for buyer in buyers:
+                buyer.send("EVAL", SELL, 2, "a", "b", "order")
+            assert [reply for buyer in buyers if (reply := buyer.read())] == [sold]
+
+
+def test_by_default_other_keys_do_not_wait(cluster: Cluster, client: Client) -> None:
+    with held_up(cluster, client, "SET a 1; SET b 2"):
+        cluster.wait_until(lambda: call(cluster[0], "GET", "b") == b"2", "the second write")
+    assert [client.read(), client.read()] == [OK, OK]
+
+
+def test_full_order(cluster: Cluster, ordered: RouterProcess, client: Client) -> None:
+    with Client(ordered) as writer, Client(ordered) as reader:
+        with held_up(cluster, writer, "SET a 1; SET b 2"):
+            assert reader("GET", "b") == NULL_BULK  # it would be behind the write
+        assert [writer.read(), writer.read()] == [OK, OK]
+
+
+@pytest.mark.parametrize("channel", ["a", "b"])
+def test_publish_waits_for_earlier_writes(cluster: Cluster, client: Client, channel: str) -> None:
+    call(cluster[0], "CONFIG", "RESETSTAT")
+    with (
+        Client(cluster.router) as reader,
+        held_up(cluster, client, f"SET a 1; PUBLISH {channel} x"),
+    ):
+        assert reader("GET", "b") == NULL_BULK  # it would be behind the message
+        assert "cmdstat_publish" not in cluster[0].info("commandstats")
+    assert [client.read(), client.read()] == [OK, 0]
+
+
+def test_flushall_is_one_instant(cluster: Cluster, client: Client) -> None:
+    """No reader sees one shard empty and the other not."""
+    assert client("MSET", "a", 1, "b", 1) == OK
+    with Client(cluster.router) as reader:
+        with held_up(cluster, client, "FLUSHALL"):
+            reader.send("MGET", "a", "b")
+        assert reader.read() in ([b"1", b"1"], [NULL_BULK, NULL_BULK])
+    assert client.read() == OK
+    assert client("DBSIZE") == 0
+
+
+def test_a_script_may_compute_the_names_of_keys(client: Client) -> None:
+    script = "for i = 1, 20 do redis.call('SET', KEYS[1] .. ':' .. i, i) end return 1"
+    assert client("EVAL", script, 1, "job") == 1
+    assert client("MGET", "job:1", "job:20") == [b"1", b"20"]
+    assert client("DBSIZE") == 20
+
+
+def test_a_transaction_that_is_too_large_changes_nothing(cluster: Cluster, client: Client) -> None:
+    directive = "cluster-transaction-max-bytes"
+    call(cluster[1], "CONFIG", "SET", directive, "1mb")
+    try:
+        reply = client("MSET", "b", 1, "a", b"x" * 2_000_000)
+    finally:
+        call(cluster[1], "CONFIG", "SET", directive, "64mb")
+    assert directive.encode() in text_of(reply)
+    assert client("DBSIZE") == 0
+
+
+def test_the_clients_own_rights_count(cluster: Cluster, client: Client) -> None:
+    assert client("ACL", "SETUSER", "clerk", "on", ">pw", "~b", "~c", "+@all") == OK
+    with Client(cluster.router) as clerk:
+        assert clerk("AUTH", "clerk", "pw") == OK
+        assert text_of(clerk("MSET", "b", 1, "a", 1)).startswith(b"NOPERM")
+        assert client("DBSIZE") == 0
+        assert clerk("MSET", "b", 1, "c", 1) == OK
