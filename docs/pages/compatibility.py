@@ -23,6 +23,12 @@ cluster of three if the application supports clusters, with such a cluster behin
 [router](router.md), and with real redis-servers as the judge. *Version* is the one that was tested
 last.
 
+Behind a router, they need a plain URL and no hash tag. With synchronous replication, Celery, RQ,
+Dramatiq and BullMQ also run each job exactly once while masters are killed, and Django loses no
+session. Dramatiq and BullMQ compute key names in their scripts, so the router executes these
+itself, with a round trip for each command. With `namespace="{dramatiq}"` or `prefix: "{bull}"`,
+a node executes them, and all their keys are in one shard.
+
 | application | version | what it does in the tests | one node | cluster | cluster behind a router |
 | --- | --- | --- | --- | --- | --- |
 """
@@ -77,7 +83,7 @@ def _row(application: Application, texts: Sequence[str], commands: Container[str
         "; ".join(texts),
         works,
         works if application.in_clusters else "not supported by the application",
-        f"{works}, with {application.condition}" if application.condition else works,
+        works,
     )
     return f"| {' | '.join(cells)} |\n"
 

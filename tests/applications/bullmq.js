@@ -4,12 +4,12 @@
 const assert = require("node:assert");
 const { fork } = require("node:child_process");
 const { Queue, QueueEvents, Worker } = require("bullmq");
-const { connect } = require("./connect.js");
+const { connect, isCluster } = require("./connect.js");
 
 const DELAY = 100; // milliseconds
 
-// In a cluster, also behind a router, all keys must be in one slot.
-const prefix = "{bull}";
+// For a cluster client, all keys must be in one slot.
+const prefix = isCluster ? "{bull}" : "bull";
 const open = () => ({ prefix, connection: connect({ maxRetriesPerRequest: null }) });
 
 async function run(job) {

@@ -45,7 +45,6 @@ class Application:
     from_npm: bool = False
     needs: tuple[str, ...] = (SCRIPTS,)
     in_clusters: bool = False
-    condition: str = ""  # what it needs in order to work behind a router
 
     def find_version(self) -> str:
         """Return the version that the tests run here."""
@@ -57,9 +56,7 @@ class Application:
 
 CELERY: Final = Application("Celery", "https://docs.celeryq.dev", "celery")
 RQ: Final = Application("RQ", "https://python-rq.org", "rq", needs=(SCRIPTS, STREAMS))
-DRAMATIQ: Final = Application(
-    "Dramatiq", "https://dramatiq.io", "dramatiq", condition='`namespace="{dramatiq}"`'
-)
+DRAMATIQ: Final = Application("Dramatiq", "https://dramatiq.io", "dramatiq")
 DJANGO: Final = Application("Django", "https://docs.djangoproject.com", "django", needs=())
 REDIS_PY: Final = Application("redis-py", "https://redis.readthedocs.io", "redis", in_clusters=True)
 LIMITS: Final = Application("limits", "https://limits.readthedocs.io", "limits", in_clusters=True)
@@ -70,7 +67,6 @@ BULLMQ: Final = Application(
     from_npm=True,
     needs=(SCRIPTS, STREAMS),
     in_clusters=True,
-    condition='`prefix: "{bull}"`',
 )
 IOREDIS: Final = Application(
     "ioredis", "https://github.com/redis/ioredis", "ioredis", from_npm=True, in_clusters=True

@@ -15,9 +15,8 @@ def make_app(url: str) -> Any:
     app = Celery("applications", broker=url, backend=url)
     app.conf.update(
         broker_connection_retry_on_startup=True,
-        # After a second, the tasks of a killed worker are delivered again.
         broker_transport_options={
-            "visibility_timeout": 1,
+            "visibility_timeout": tasks.get_redelivery_seconds(),
             "unacked_restore_interval": 0.2,
             "unacked_restore_throttle": 1,
         },
@@ -28,6 +27,7 @@ def make_app(url: str) -> Any:
     app.task(name="add_all")(tasks.add_all)
     app.task(name="fail_once", autoretry_for=[ValueError], default_retry_delay=0)(tasks.fail_once)
     app.task(name="hang_once")(tasks.hang_once)
+    app.task(name="record")(tasks.record)
     return app
 
 

@@ -13,8 +13,6 @@ from dramatiq.results.backends import RedisBackend
 from tests.applications import tasks
 
 EVERY_TIME = 1_000_000  # in a million
-# Its scripts compute the names of keys, so they need all keys in one slot of a cluster.
-NAMESPACE = "{dramatiq}"
 
 
 def set_broker(url: str = "") -> RedisBroker:
@@ -23,14 +21,15 @@ def set_broker(url: str = "") -> RedisBroker:
     Without an address, use that of ``BROKER``.
     """
     url = url or os.environ["BROKER"]
-    # After a second without a sign of life, a worker's messages are delivered again.
     make: Any = RedisBroker
     broker: RedisBroker = make(
-        url=url, namespace=NAMESPACE, heartbeat_timeout=1000, maintenance_chance=EVERY_TIME
+        url=url,
+        heartbeat_timeout=1000 * tasks.get_redelivery_seconds(),
+        maintenance_chance=EVERY_TIME,
     )
     middleware: Any = Results
     broker.add_middleware(middleware(backend=RedisBackend(url=url), store_results=True))
-    for function in (tasks.add, tasks.fail_once, tasks.hang_once):
+    for function in (tasks.add, tasks.fail_once, tasks.hang_once, tasks.record):
         dramatiq.actor(broker=broker, min_backoff=1, max_backoff=10)(function)
     dramatiq.set_broker(broker)
     return broker

@@ -12,6 +12,17 @@ from typing import Any
 from redis import Redis
 
 
+def get_redelivery_seconds() -> int:
+    """Return how long a worker may be silent before its tasks are delivered again."""
+    return int(os.environ.get("REDELIVERY_SECONDS", "1"))
+
+
+def record(number: int) -> None:
+    """Append the job's number to the list ``runs``."""
+    db: Any = Redis.from_url(os.environ["BROKER"])
+    db.rpush("runs", number)
+
+
 def add(first: int, second: int) -> int:
     return first + second
 

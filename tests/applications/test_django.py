@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import pytest
@@ -33,8 +34,8 @@ def leave(request: Any) -> Any:
 urlpatterns = [path("", count_visit), path("leave", leave)]
 
 
-@pytest.fixture(autouse=True)
-def site(target: Target) -> Iterator[None]:
+@contextmanager
+def use_site(target: Target) -> Iterator[None]:
     """Use the servers in the way of Django's documentation: by their URL."""
     if not settings.configured:
         settings.configure(SECRET_KEY="secret")
@@ -45,6 +46,12 @@ def site(target: Target) -> Iterator[None]:
         MIDDLEWARE=["django.contrib.sessions.middleware.SessionMiddleware"],
         ROOT_URLCONF=__name__,
     ):
+        yield
+
+
+@pytest.fixture(autouse=True)
+def site(target: Target) -> Iterator[None]:
+    with use_site(target):
         yield
 
 
