@@ -1,0 +1,106 @@
+"""Redis and Valkey replicate transactions over several slots, and load files that have them."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable
+
+import pytest
+
+from sentrio.cluster.machine.slots import key_slot
+from sentrio.cluster.machine.transactions import messages
+from sentrio.testing import Cluster, ServerProcess, wait_until
+from tests.conftest import require_newest, require_oracle, require_valkey
+from tests.servers import node_command
+
+FindCommand = Callable[[], list[str]]
+
+SWAP = """
+local one, other = redis.call('GET', KEYS[1]), redis.call('GET', KEYS[2])
+redis.call('SET', KEYS[1], other)
+redis.call('SET', KEYS[2], one)
+"""
+# {b} and {c} are in the first shard, and {a} is in the second. Each is the decider at times.
+REQUESTS = [
+    ("MSET", "{b}one", 1, "{c}two", 2, "{a}three", 3),
+    ("MSET", "{a}four", 4, "{b}five", 5),
+    ("EVAL", SWAP, 2, "{b}one", "{a}three"),
+    ("RPUSH", "{a}list", "x", "y"),
+    ("LMOVE", "{a}list", "{b}list", "LEFT", "RIGHT"),
+    ("SADD", "{a}set", 1, 2),
+    ("SUNIONSTORE", "{c}set", "{a}set", "{b}none"),
+    ("RENAME", "{b}five", "{c}five"),
+    ("RENAME", "{a}four", "{b}four"),
+]
+DATA = {
+    b"{b}one": b"3",
+    b"{c}two": b"2",
+    b"{b}four": b"4",
+    b"{c}five": b"5",
+    b"{b}list": [b"x"],
+    b"{c}set": [b"1", b"2"],
+}
+
+
+def read_data(server: ServerProcess, *, is_replica: bool = False) -> dict[bytes, object]:
+    with server.client(single_connection_client=True, protocol=2) as client:
+        if is_replica:
+            client.execute_command("READONLY")
+        readers = {b"list": lambda key: client.lrange(key, 0, -1), b"string": client.get}
+        readers[b"set"] = lambda key: sorted(client.smembers(key))
+        return {key: readers[client.type(key)](key) for key in client.scan_iter()}
+
+
+def check_files(master: ServerProcess, command: list[str], name: str, *directives: str) -> None:
+    """Start a real server with a copy of the master's file or folder."""
+    server = ServerProcess(command, *directives)
+    copy = shutil.copytree if (master.folder / name).is_dir() else shutil.copy
+    copy(master.folder / name, server.folder / name)
+    with server:
+        assert read_data(server) == DATA
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("find_command", [require_oracle, require_newest, require_valkey])
+def test_a_real_server_has_what_is_committed_and_nothing_that_is_prepared(
+    find_command: FindCommand,
+) -> None:
+    command = find_command()
+    directives = "--appendonly", "yes", "--appendfsync", "always", "--repl-diskless-sync-delay", "0"
+    with Cluster.of([node_command(), node_command(), command], *directives) as cluster:
+        master, decider, replica = cluster.form(2, {2: 0}).nodes
+        for request in REQUESTS:
+            cluster.router.call(*request)
+
+        # This stays prepared as long as the decider does not answer.
+        decider.call("CONFIG", "SET", "requirepass", "unknown to the other shard")
+        locks, slots = {key_slot(b"{b}"): True}, [key_slot(b"{a}")]
+        prepare = messages.make_request(b"t", messages.TRY, locks, messages.PREPARE, slots, True)
+        messages.add_step(prepare, messages.CONTEXT, [b"0", b"2"])
+        messages.add_step(prepare, messages.DEFER, [b"SET", b"{b}one", b"prepared"])
+        master.call(*prepare)
+        wait_until(lambda: read_data(replica, is_replica=True) == DATA, "the replica's data")
+
+        check_files(master, command, "appendonlydir", "--appendonly", "yes")
+        for preamble in ("yes", "no"):
+            master.call("CONFIG", "SET", "aof-use-rdb-preamble", preamble)
+            master.call("BGREWRITEAOF")
+            wait_until(
+                lambda: int(master.info("persistence")["aof_rewrite_in_progress"]) == 0, "a rewrite"
+            )
+            check_files(master, command, "appendonlydir", "--appendonly", "yes")
+        master.call("CONFIG", "SET", "rdbcompression", "no")
+        master.call("SAVE")
+        assert b"prepared" in (master.folder / "dump.rdb").read_bytes()
+        check_files(master, command, "dump.rdb")
+
+        replica.kill()
+        shutil.rmtree(replica.folder / "appendonlydir")
+        replica.start()
+        replica.wait_until_synchronized()
+        assert int(master.info("cluster")["cluster_transactions_prepared"]) == 1
+        assert read_data(replica, is_replica=True) == DATA
+
+        master.call(*messages.make_request(b"t", messages.MORE, {}, messages.COMMIT, [], True))
+        committed = DATA | {b"{b}one": b"prepared"}
+        wait_until(lambda: read_data(replica, is_replica=True) == committed, "the commit")
