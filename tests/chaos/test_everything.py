@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import random
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Final
 
 import pytest
@@ -21,7 +21,7 @@ from tests.workload import faults, sync_faults
 from tests.workload.deployment import Cluster, Deployment, Monitored
 from tests.workload.rounds import Workload, draw_deployment
 from tests.workload.sync_deployment import SyncCluster, SyncDeployment, SyncMonitored
-from tests.workload.sync_rounds import SyncWorkload, draw_sync_deployment
+from tests.workload.sync_rounds import KillWorkload, SyncWorkload, draw_sync_deployment
 
 pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="needs many loopback addresses"),
@@ -34,6 +34,7 @@ CLUSTER_PLAN: Final = (
     ["fail over", "long script", "configure", "save"],
     ["restart empty", "move whole"],
 )
+SHOP_PLAN: Final = (["kill", "kill routers", "move whole"],)
 MONITORED_PLAN: Final = (["restart shortened", "configure", "limit memory"],)
 
 
@@ -49,19 +50,28 @@ def hosts() -> Iterator[list[Host]]:
 def run(hosts: list[Host], make: Callable[[Loopback], Deployment], plan: Plan | None) -> None:
     """Run the rounds of ``plan``; if it is empty, random ones; if None, one for each fault."""
 
+    async def work(platform: Loopback) -> None:
+        deployment = make(platform)
+        if isinstance(deployment, SyncDeployment):
+            workload: Workload = SyncWorkload(deployment)
+            impossible = sync_faults.find_impossible(deployment)
+        else:
+            workload = Workload(deployment)
+            impossible = faults.find_impossible(deployment)
+        each = [[name] for name in workload.faults if name not in impossible]
+        await workload.run(each if plan is None else plan)
+
+    run_on_loopback(hosts, work)
+
+
+def run_on_loopback(hosts: list[Host], work: Callable[[Loopback], Awaitable[None]]) -> None:
+    """Call ``work`` with a new platform, and check the logs of its processes."""
+
     async def main() -> None:
         with Proxy() as proxy:
             platform = Loopback(proxy)
-            deployment = make(platform)
-            if isinstance(deployment, SyncDeployment):
-                workload: Workload = SyncWorkload(deployment)
-                impossible = sync_faults.find_impossible(deployment)
-            else:
-                workload = Workload(deployment)
-                impossible = faults.find_impossible(deployment)
-            each = [[name] for name in workload.faults if name not in impossible]
             try:
-                await workload.run(each if plan is None else plan)
+                await work(platform)
             finally:
                 platform.close()
                 hosts.extend(platform.processes)
@@ -77,6 +87,7 @@ def run(hosts: list[Host], make: Callable[[Loopback], Deployment], plan: Plan | 
     [
         pytest.param(Cluster, "everysec", CLUSTER_PLAN, id="cluster"),
         pytest.param(Monitored, "everysec", MONITORED_PLAN, id="sentinels"),
+        pytest.param(SyncCluster, "everysec", SHOP_PLAN, id="synchronous cluster"),
         long(SyncCluster, "always", None, name="synchronous cluster, every fault"),
         long(SyncMonitored, "always", None, name="synchronous sentinels, every fault"),
         long(Cluster, "always", None, name="cluster, every fault"),
@@ -87,6 +98,18 @@ def test_planned_rounds(
     hosts: list[Host], kind: type[Deployment], persistence: str, plan: Plan | None
 ) -> None:
     run(hosts, lambda platform: kind(platform, random.Random(1), persistence), plan)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(scale_timeout(1200))
+@pytest.mark.parametrize("kills", [10, 100])
+def test_no_client_of_a_router_notices_killed_masters(hosts: list[Host], kills: int) -> None:
+    async def work(platform: Loopback) -> None:
+        workload = KillWorkload(platform, 1)
+        await workload.run([["kill masters"]] * (kills // sync_faults.KILLS))
+        print(dict(workload.counts))
+
+    run_on_loopback(hosts, work)
 
 
 @pytest.mark.long

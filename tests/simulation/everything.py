@@ -38,6 +38,7 @@ from tests.workload.rounds import Workload, draw_deployment
 from tests.workload.sync_rounds import (
     FailoverWorkload,
     KillWorkload,
+    ShopWorkload,
     SyncWorkload,
     draw_sync_deployment,
 )
@@ -211,6 +212,11 @@ def run_failovers(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]
     return run_workload(
         seed, echo, lambda on: FailoverWorkload(draw_sync_deployment(on, seed, 0.15))
     )
+
+
+def run_shop(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
+    """Like :func:`run_synchronous`, always in a cluster, whose slots move and routers die."""
+    return run_workload(seed, echo, lambda on: ShopWorkload(draw_sync_deployment(on, seed, 1.0)))
 
 
 def run_kills(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:

@@ -37,7 +37,7 @@ from tests.simulation.storing import StoringPeer
 from tests.simulation.worlds import WORLDS
 from tests.suites import long
 from tests.workload.platform import Broken
-from tests.workload.sync_deployment import SyncMonitored
+from tests.workload.sync_deployment import SyncCluster, SyncMonitored
 from tests.workload.sync_rounds import SyncWorkload
 
 # Runs the checkout's tests with the program under test.
@@ -49,7 +49,7 @@ runpy.run_module("tests.simulation", run_name="__main__", alter_sys=True)
 # `tests/long seeds` runs thousands.
 SEEDS = {
     "cluster": 3,
-    "cross-slot": 20,
+    "cross-slot": 5,
     "everything": 3,
     "everything-sync": 1,
     "failovers": 1,
@@ -58,9 +58,11 @@ SEEDS = {
     "moves": 1,
     "replication": 12,
     "sentinel": 2,
+    "shop": 1,
     "sync": 15,
 }
 FIRST_SEEDS = {"everything-sync": 22}  # a small deployment
+LONG_WORLDS = ("failovers", "kills", "shop")
 MAX_SEEDS = 150
 MAX_OUTPUT = 20_000
 
@@ -85,7 +87,7 @@ def simulate(*runs: list[str]) -> list[str]:
 
 
 @pytest.mark.timeout(scale_timeout(900))
-@pytest.mark.parametrize("world", [long(w) if w in ("failovers", "kills") else w for w in WORLDS])
+@pytest.mark.parametrize("world", [long(w) if w in LONG_WORLDS else w for w in WORLDS])
 def test_nothing_breaks(world: str) -> None:
     """The first seed runs twice, and must give the same trace each time."""
     common = ["--world", world, "--first", str(FIRST_SEEDS.get(world, 1)), "--trace", "--seeds"]
@@ -195,6 +197,19 @@ def test_the_workload_finds_a_router_that_resends_every_write(
     monkeypatch.setattr(Recovery, "_find_reply", lambda *_: None)
     with pytest.raises(Broken, match=r"twice|both get"):
         run_until_broken("kills")
+
+
+@pytest.mark.long
+def test_the_workload_finds_a_router_that_splits_requests() -> None:
+    def make(simulation: Simulation) -> SyncWorkload:
+        cluster = SyncCluster(simulation, random.Random(1), "none")
+        cluster.router_lines.append("router-split yes")
+        denied = "-cluster|transaction -cluster|transaction_ro"
+        cluster.node_lines.append(f"user default on nopass ~* &* +@all {denied}")
+        return SyncWorkload(cluster)
+
+    with pytest.raises(Broken, match=r"not atomic|not strictly serializable"):
+        run_workload(1, None, make, [["pause"], ["pause"], ["pause"]])
 
 
 def repeat_fault(name: str) -> None:

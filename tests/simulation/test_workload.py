@@ -9,6 +9,7 @@ from tests.workload.ledger import Ledger, Outcome, Write
 from tests.workload.observations import Observation, Observations
 from tests.workload.platform import Broken
 from tests.workload.requests import TABLES, find_template, get_engine
+from tests.workload.serializability import Transaction, find_serial_order
 
 JOURNAL = b"{a}journal"
 # Nodes send these to each other when the operator moves a slot key by key.
@@ -108,3 +109,25 @@ def test_a_delivery_must_last_and_be_the_only_one() -> None:
     observations.deliveries.append(observe(2, token=b"a"))
     with pytest.raises(Broken, match="both get"):
         observations.check_deliveries(JOURNAL, {b"a"})
+
+
+@pytest.mark.parametrize(
+    ("sent_at", "found", "second_list", "complaint"),
+    [
+        (1.5, {b"x": 1, b"y": 0}, [b"w"], "not strictly serializable"),  # half of the write
+        (3, {b"x": 0}, [b"w"], "has ended before"),
+        (-2, {b"x": 1}, [b"w"], "has ended before"),
+        (3, {b"x": 2}, [b"w"], "rolled back"),
+        (3, {}, [], "not atomic"),
+        (3, {}, [b"w", b"w"], "twice"),
+    ],
+)
+def test_an_anomaly_of_transactions_is_found(
+    sent_at: float, found: dict[bytes, int], second_list: list[bytes], complaint: str
+) -> None:
+    write = Transaction(b"w", "a write", 1, [b"x", b"y"], {}, Outcome.ACKNOWLEDGED, 2)
+    early = Transaction(b"e", "a read", 1.5, [], {b"x": 0, b"y": 0}, Outcome.ACKNOWLEDGED, 4)
+    assert find_serial_order([write, early], {b"x": [b"w"], b"y": [b"w"]}) == [early, write]
+    read = Transaction(b"r", "a read", sent_at, [], found, Outcome.ACKNOWLEDGED, sent_at + 1)
+    with pytest.raises(Broken, match=complaint):
+        find_serial_order([write, read], {b"x": [b"w"], b"y": second_list})

@@ -12,7 +12,13 @@ from typing import Final, TextIO
 
 from tests.simulation.cluster import ClusterWorld
 from tests.simulation.cross_slot.world import CrossSlotWorld
-from tests.simulation.everything import run_everything, run_failovers, run_kills, run_synchronous
+from tests.simulation.everything import (
+    run_everything,
+    run_failovers,
+    run_kills,
+    run_shop,
+    run_synchronous,
+)
 from tests.simulation.guarded import GuardedWorld
 from tests.simulation.in_sync.world import SyncWorld
 from tests.simulation.moves import MovesWorld
@@ -33,5 +39,6 @@ WORLDS: Final[dict[str, World]] = {
     "moves": MovesWorld.run_seed,
     "replication": run_replication,
     "sentinel": SentinelWorld.run_seed,
+    "shop": run_shop,
     "sync": SyncWorld.run_seed,
 }

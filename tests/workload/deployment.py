@@ -75,6 +75,8 @@ class Deployment(ABC):
         self.nodes: list[Process] = []
         self.helpers: list[Process] = []
         self.router: Process | None = None
+        self.routers: list[Process] = []  # that one, and any others
+        self.router_lines: list[str] = []
         self.sentinels: list[Process] = []
         self.reports: dict[Process, dict[str, str]] = {}
         self._node_numbers = itertools.count(1)
@@ -204,8 +206,8 @@ class Deployment(ABC):
 
     async def check_health(self) -> None:
         """Raise NotYet unless each shard has one master, which all its other nodes replicate."""
-        if self.router is not None:
-            await self.call(self.router, "PING")
+        for router in self.routers:
+            await self.call(router, "PING")
         self.masters = [await self.find_master(shard) for shard in self.shards]
         await self._check_agreement()
 
@@ -268,10 +270,24 @@ class Cluster(Deployment):
         for master, *replicas in self.shards:
             for replica in replicas:
                 await self.order(replica, "CLUSTER", "REPLICATE", await self.identify(master))
+        self.router = self.start_router("router")
+
+    def start_router(self, name: str) -> Process:
+        """Start one more router."""
         seeds = ",".join(f"{node.host}:{self.platform.port}" for node in self.nodes)
-        self.router = self.create("router", "router", [f"cluster {seeds}"])
-        self.helpers.append(self.router)
-        self.router.start()
+        router = self.create(name, "router", [f"cluster {seeds}", *self.router_lines])
+        self.routers.append(router)
+        self.helpers.append(router)
+        router.start()
+        return router
+
+    async def check_no_transactions(self, nodes: Sequence[Process], *states: str) -> None:
+        """Raise NotYet if a node has transactions over several slots in one of these states."""
+        for node in nodes:
+            report = parse_info(await self.call(node, "INFO", "cluster"))
+            for name in (f"cluster_transactions_{state}" for state in states):
+                if report[name] != "0":
+                    raise NotYet(f"{node.name} has {name}:{report[name]}")
 
     async def identify(self, node: Process) -> str:
         """Return a node's ID."""

@@ -98,15 +98,9 @@ class Ledger:
                 raise Broken(f"{write} is not confirmed, although nothing has failed")
 
     def check_no_errors(self, begin: float) -> None:
-        """Raise Broken if a write that was sent after a time has got an error, or no reply.
-
-        Refusals that ``min-replicas-to-write`` or ``busy-reply-threshold`` demand do not count.
-        """
+        """Raise Broken if a write that was sent after a time has got an error, or no reply."""
         for write in self.writes:
-            is_error = (
-                write.error and "NOREPLICAS " not in write.error and "BUSY " not in write.error
-            )
-            if write.sent_at > begin and (is_error or write.outcome is Outcome.UNKNOWN):
+            if write.sent_at > begin and (write.error or write.outcome is Outcome.UNKNOWN):
                 raise Broken(f"{write} has failed, although the router was alive")
 
     def _find(self, tags: Collection[bytes]) -> list[Write]:

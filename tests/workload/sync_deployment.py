@@ -136,12 +136,13 @@ class SyncMonitored(SyncDeployment, Monitored):
 
 
 class SyncCluster(SyncDeployment, Cluster):
-    """A cluster with a router, and three sentinels that monitor it."""
+    """A cluster with two routers, and three sentinels that monitor it."""
 
     async def form(self) -> None:
         for _ in range(SENTINEL_COUNT):
             self.add_sentinel()
         await super().form()
+        self.start_router("router2")
         for sentinel in self.sentinels:
             self.start_sentinel(sentinel, self.voter)
 

@@ -36,6 +36,9 @@ MAX_FAILOVER_TIMEOUTS: Final = 3
 MAX_SHARD_SIZE: Final = 4
 INTERRUPTED_MOVES: Final = 4
 KILLS: Final = 10
+ROUTER_KILLS: Final = 3
+MAX_LOCK_TIMEOUTS: Final = 2
+"""For how many of the platform's timeouts the locks of a dead router may remain."""
 
 Repair = Callable[[], object]
 Attack = Callable[[Round], Awaitable[Repair]]
@@ -302,7 +305,7 @@ async def _restart_all(round: Round) -> None:
     is_at_once = round.draw.random() < 0.5
     async with trio.open_nursery() as nursery:
         for process in round.draw.sample(processes, len(processes)):
-            if process is round.deployment.router:
+            if process in round.deployment.routers:
                 round.crash(process, power=False)  # it has no state
             elif is_at_once:
                 nursery.start_soon(round.shut_down, process)
@@ -368,6 +371,27 @@ async def _stop_sentinels(round: Round) -> None:
         round.crash(sentinel, power=round.draw.random() < 0.5)
     await round.wait(1, 3, 5)
     await _start_all(round, stopped)
+
+
+async def _kill_routers(round: Round) -> None:
+    """Kill routers in the middle of transactions. Unless more fails, their locks must go soon."""
+    cluster, draw = round.deployment, round.draw
+    assert isinstance(cluster, Cluster)
+    for _ in range(ROUTER_KILLS):
+        await round.wait(0.5)
+        with trio.move_on_after(round.platform.timeout), contextlib.suppress(NotYet):
+            while True:
+                await cluster.check_no_transactions(cluster.masters, "prepared")
+        routers = draw.choice([cluster.routers, [draw.choice(cluster.routers)]])
+        for router in routers:
+            round.crash(router, power=draw.random() < 0.5)
+        if len(round.names) == 1 and routers == cluster.routers:
+            await trio.sleep(MAX_LOCK_TIMEOUTS * round.platform.timeout)
+            try:
+                await cluster.check_no_transactions(cluster.masters, "open", "prepared")
+            except NotYet as reason:
+                raise Broken(f"the locks of a dead router remain: {reason}") from None
+        await _start_all(round, routers)
 
 
 def _start_new_sentinel(round: Round, sentinel: Process) -> None:
@@ -461,6 +485,7 @@ DISRUPTIONS: Final[dict[str, Fault]] = faults.DISRUPTIONS | {
 }
 OPERATIONS: Final[dict[str, Fault]] = faults.OPERATIONS | {
     "add replica": _add_replica,
+    "kill routers": _kill_routers,
     "stop sentinels": _stop_sentinels,
     "lose sentinel disk": _lose_sentinel_disk,
     "change sentinels": _change_sentinels,
@@ -483,6 +508,7 @@ _OF_ALL: Final = {"cut all power", "restart all"}
 _NEW_MASTERS: Final = {*DISRUPTIONS, "fail over"}
 CONFLICTS: Final[dict[str, set[str]]] = {
     **dict.fromkeys(_OF_SENTINELS, _OF_SENTINELS | _OF_ALL),
+    "kill routers": {"kill helper", *_OF_ALL},
     "interrupt service": {*_NEW_MASTERS, "move whole", "reshard", "switch on"},
     # The tool needs all nodes that the cluster knows, and one move at a time.
     "reshard": {"move whole", "switch on", "remove replica", "lose last member", "long series"},
@@ -500,7 +526,9 @@ CONFLICTS: Final[dict[str, set[str]]] = {
 
 def find_impossible(deployment: SyncDeployment) -> set[str]:
     """Return the faults that a deployment cannot have."""
-    return set() if isinstance(deployment, Cluster) else {*faults.NEED_CLUSTER, "interrupt moves"}
+    if isinstance(deployment, Cluster):
+        return set()
+    return {*faults.NEED_CLUSTER, "interrupt moves", "kill routers"}
 
 
 def draw_faults(deployment: SyncDeployment, first: str = "") -> list[str]:

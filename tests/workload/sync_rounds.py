@@ -5,22 +5,28 @@
 - Reads on masters are linearizable, and nothing that a client has seen is rolled back
   (:mod:`.observations`).
 - No write is UNCONFIRMED unless something fails. A planned failover is no failure.
+- In a cluster, requests over several slots are strictly serializable (:mod:`.shop`), and leave no
+  locks or decisions behind.
 """
 
 from __future__ import annotations
 
 import random
 from collections.abc import Sequence
+from functools import partial
 from typing import ClassVar, Final
 
 import trio
 
+from sentrio.node.client.codec import Reply
 from tests.workload.clients import DONE, JOURNAL, LIBRARY, QUEUE, STREAM, Client
-from tests.workload.deployment import TAGS, Shard
+from tests.workload.deployment import TAGS, NotYet, Shard
 from tests.workload.faults import Fault, Round
 from tests.workload.observations import Observations
 from tests.workload.platform import Broken, Platform
 from tests.workload.rounds import Workload
+from tests.workload.shop import Shop
+from tests.workload.shop_clients import ShopClient
 from tests.workload.sync_clients import GROUP, SyncClient
 from tests.workload.sync_deployment import SyncCluster, SyncDeployment, SyncMonitored
 from tests.workload.sync_faults import FAULTS, MAY_LEAVE_UNCONFIRMED, draw_faults, kill_masters
@@ -49,6 +55,7 @@ class SyncWorkload(Workload):
     think_seconds = 0.15
     # The first fault of each round that is drawn. "": any.
     themes: ClassVar[Sequence[str]] = ("", "", "")
+    shop_timeouts: ClassVar[Sequence[float]] = (0.3, 3.0, 5.0)  # in those of the platform
 
     def __init__(self, deployment: SyncDeployment) -> None:
         super().__init__(deployment)
@@ -74,6 +81,22 @@ class SyncWorkload(Workload):
             timeout=timeouts * self._platform.timeout,
         )
 
+    def _make_shop_clients(self, shop: Shop) -> list[ShopClient]:
+        deployment = self._deployment
+        routers = [*deployment.routers, *deployment.routers, None] if deployment.routers else []
+        return [
+            ShopClient(
+                f"shop{self.counts['rounds']}{letter}",
+                deployment,
+                self._ledger,
+                self._requests,
+                shop,
+                router=router,
+                timeout=deployment.draw.choice(self.shop_timeouts) * self._platform.timeout,
+            )
+            for letter, router in zip("abcde", routers, strict=False)
+        ]
+
     async def _run_round(self, round: Round, clients: Sequence[Client]) -> None:
         """Run a round, in which some more clients only read and listen to the round's shard."""
         deployment = self._deployment
@@ -82,6 +105,9 @@ class SyncWorkload(Workload):
         number = self.counts["rounds"]
         reader = self._make_client(f"reader{number}", round.draw.random() < 0.3, 3.0)
         subscriber = self._make_client(f"subscriber{number}", False, 2.0)
+        shop = Shop(number)
+        shop_clients = self._make_shop_clients(shop)
+        losses = self.counts["losses reported"]
 
         async def read() -> None:
             while True:
@@ -97,11 +123,45 @@ class SyncWorkload(Workload):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(read)
                 nursery.start_soon(listen)
-                await super()._run_round(round, clients)
+                await super()._run_round(round, [*clients, *shop_clients])
                 nursery.cancel_scope.cancel()
         finally:
-            await reader.close()
-            await subscriber.close()
+            for client in (reader, subscriber, *shop_clients):
+                await client.close()
+        if shop_clients:
+            await self._check_shop(shop, has_lost=self.counts["losses reported"] > losses)
+
+    async def _check_shop(self, shop: Shop, *, has_lost: bool) -> None:
+        """Check a round's shop, and delete its keys. A reported loss may tear transactions."""
+        deployment = self._deployment
+        lists, counters = await deployment.insist(partial(self._read_shop, shop))
+        if not has_lost:
+            shop.check(lists, counters)
+            self.counts.update(f"orders {order.outcome.value}" for order in shop.history)
+        for key in (*lists, *counters):
+            await deployment.order(deployment.routers[0], "DEL", key)
+
+    async def _read_shop(self, shop: Shop) -> tuple[dict[bytes, list[bytes]], dict[bytes, int]]:
+        """Return the lists and the counters, as the masters have them at rest. Raises NotYet."""
+        cluster = self._deployment
+        assert isinstance(cluster, SyncCluster)
+        await cluster.check_health()
+        readings: list[dict[bytes, Reply]] = []
+        for _ in range(2):
+            await cluster.check_no_transactions(cluster.nodes, "open", "prepared")
+            readings.append({})
+            for tag, shard in cluster.homes.items():
+                reads = {key: ("LRANGE", key, 0, -1) for key in shop.lists if key.startswith(tag)}
+                gets = {key: ("GET", key) for key in shop.accounts if key.startswith(tag)}
+                master = cluster.get_master(shard)
+                replies = await cluster.ask(master, *reads.values(), *gets.values())
+                readings[-1] |= dict(zip([*reads, *gets], replies, strict=True))
+        earlier, found = readings
+        if earlier != found:
+            raise NotYet("requests of the shop are still being executed")
+        await cluster.check_no_transactions(cluster.nodes, "decisions")
+        counters = {key: int(found[key] or 0) for key in shop.accounts}
+        return {key: found[key] for key in shop.lists}, counters
 
     async def _review(self, round: Round) -> None:
         deployment = self._deployment
@@ -166,17 +226,30 @@ class FailoverWorkload(SyncWorkload):
     themes = ("long series",)
 
 
+class ShopWorkload(SyncWorkload):
+    """One run of a cluster, with the faults that concern transactions over several slots most."""
+
+    themes = ("interrupt moves", "")
+    think_seconds = 0.08
+
+    def _draw_plan(self) -> list[list[str]]:
+        return [*super()._draw_plan(), ["kill routers"]]
+
+
 class KillWorkload(SyncWorkload):
     """One run in which masters are killed, and all clients use the router. None may notice."""
 
     faults: ClassVar[dict[str, Fault]] = {"kill masters": kill_masters}
     think_seconds = 0.02
+    shop_timeouts = (MAX_DELAY_TIMEOUTS,)
 
     def __init__(self, platform: Platform, seed: int) -> None:
         draw = random.Random(seed)
         deployment = SyncCluster(platform, draw, draw.choice(("always", "everysec")))
         deployment.is_switched_on = True
-        deployment.min_sync_replicas = 0
+        # Each of these could demand an error.
+        deployment.min_sync_replicas = deployment.min_replicas = 0
+        deployment.node_lines += ["min-replicas-to-write 0", "busy-reply-threshold 5000"]
         super().__init__(deployment)
 
     def _draw_plan(self) -> list[list[str]]:
@@ -188,3 +261,8 @@ class KillWorkload(SyncWorkload):
     async def _review(self, round: Round) -> None:
         self._ledger.check_no_errors(round.began_at)
         await super()._review(round)
+
+    async def _check_shop(self, shop: Shop, *, has_lost: bool) -> None:
+        if shop.failures:
+            raise Broken(f"{shop.failures[0]} has failed, although the router was alive")
+        await super()._check_shop(shop, has_lost=has_lost)

@@ -286,10 +286,12 @@ class ShardTransactions(Component):
     def _collect(self) -> Fields:
         participant = self.participant
         parts = participant.parts.values()
+        outcomes = participant.outcomes.values()
         return [
             ("cluster_transactions_open", sum(part.decider < 0 for part in parts)),
             ("cluster_transactions_prepared", len(participant.prepared)),
             ("cluster_transactions_outcomes", len(participant.outcomes)),
+            ("cluster_transactions_decisions", sum(bool(each.slots) for each in outcomes)),
             ("cluster_transactions_bytes", participant.retained + sum(part.size for part in parts)),
             ("cluster_transactions_committed", participant.committed),
             ("cluster_transactions_aborted", participant.aborted),

@@ -1,0 +1,223 @@
+"""A transaction over two shards is all or nothing, at whichever step of its commit a server fails.
+
+All scenarios run whole servers in virtual time. The first shard is prepared; the other decides.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator, Callable
+from functools import partial
+from typing import Final
+
+import pytest
+import trio
+
+from sentrio.cluster.machine.transactions.participant import Participant
+from sentrio.cluster.mode.transactions.component import ShardTransactions
+from sentrio.node.client.codec import Reply
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.engine.component import find_component
+from tests.simulation.everything import Node
+from tests.simulation.test_exactly_once import SCRIPT, Pipeline, Scene, play
+from tests.suites import long
+from tests.workload.platform import Process
+
+PREPARED_KEY: Final = b"{b}account"
+DECIDING_KEY: Final = b"{a}account"
+TRANSFER: Final[Pipeline] = [("MULTI",), ("INCR", PREPARED_KEY), ("INCR", DECIDING_KEY), ("EXEC",)]
+
+
+def get_participant(node: Process) -> Participant:
+    assert isinstance(node, Node)
+    return find_component(node.engine.components, ShardTransactions).participant
+
+
+# Each step is shown by a node, named by its place, in an attribute of its participant.
+STEPS: Final = {
+    "locked": (2, "parts"),
+    "prepared": (0, "prepared"),
+    "preparation replicated": (1, "prepared"),
+    "decided": (2, "outcomes"),
+    "decision replicated": (3, "outcomes"),
+    "committed": (0, "committed"),
+}
+
+
+def at_step(scene: Scene, step: str, act: Callable[[], None]) -> trio.Event:
+    at, attribute = STEPS[step]
+    node = scene.cluster.nodes[at]
+    participant = get_participant(node)
+    return scene.cluster.when(node, lambda: bool(getattr(participant, attribute)), act)
+
+
+def crash(scene: Scene, *places: int, power: bool) -> None:
+    for at in places:
+        scene.cluster.nodes[at].crash(power=power)
+
+
+FAULTS: Final[dict[str, Callable[[Scene], None]]] = {
+    "router is killed": lambda scene: scene.router.crash(power=False),
+    "router loses power": lambda scene: scene.router.crash(power=True),
+    "prepared master is killed": lambda scene: crash(scene, 0, power=False),
+    "deciding master is killed": lambda scene: crash(scene, 2, power=False),
+    "both masters lose power": lambda scene: crash(scene, 0, 2, power=True),
+    "prepared shard restarts": lambda scene: crash(scene, 0, 1, power=False),
+    "deciding shard restarts": lambda scene: crash(scene, 2, 3, power=False),
+    "all nodes lose power": lambda scene: crash(scene, 0, 1, 2, 3, power=True),
+}
+QUICK: Final = {("decided", "router loses power")}
+
+
+async def read_both(scene: Scene) -> list[Reply]:
+    """Return both keys when the cluster has recovered, and nothing is left of the transaction."""
+    cluster = scene.cluster
+    cluster.repair()
+    await cluster.settle()
+    states = "open", "prepared", "decisions"
+    await cluster.insist(partial(cluster.check_no_transactions, cluster.nodes, *states))
+    return [await cluster.route(scene.master, "GET", key) for key in (PREPARED_KEY, DECIDING_KEY)]
+
+
+@pytest.mark.parametrize(
+    ("step", "fault"),
+    [(s, f) if (s, f) in QUICK else long(s, f) for s in STEPS for f in FAULTS],
+)
+def test_a_fault_at_a_step(step: str, fault: str) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        cluster = scene.cluster
+        await client.call("MGET", PREPARED_KEY, DECIDING_KEY)  # the router learns the tokens
+        await trio.sleep(0.1)
+        for node in cluster.nodes:
+            get_participant(node).committed = 0
+        happened = at_step(scene, step, partial(FAULTS[fault], scene))
+        replies: list[Reply] = [None]
+
+        async def transfer() -> None:
+            with contextlib.suppress(Unreachable):
+                replies.extend(await client.pipeline(TRANSFER))
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(transfer)
+            with trio.fail_after(1):
+                await happened.wait()
+            await trio.sleep(2 if "router" in fault or "master" in fault else 0.1)
+            if "router" in fault:
+                await cluster.check_no_transactions(cluster.nodes, "open", "prepared")
+                nursery.cancel_scope.cancel()
+            cluster.repair()
+        if "router" not in fault:
+            assert replies[-1] == [1, 1]
+        is_aborted = "router" in fault and list(STEPS).index(step) < list(STEPS).index("decided")
+        assert await read_both(scene) == [None if is_aborted else b"1"] * 2
+
+    play(scenario, "appendfsync always")
+
+
+@contextlib.asynccontextmanager
+async def stay_prepared(scene: Scene, client: AsyncConnection) -> AsyncIterator[None]:
+    """Commit the transfer at the decider, while the other shard cannot learn of that."""
+    cluster = scene.cluster
+
+    def separate() -> None:
+        scene.router.crash(power=False)
+        hosts = [node.host for node in cluster.second]
+        for node in cluster.first:
+            cluster.platform.isolate(node.host, hosts, from_clients=False)
+
+    at_step(scene, "decided", separate)
+    with pytest.raises(Unreachable):
+        await client.pipeline(TRANSFER)
+    assert get_participant(scene.master).prepared
+    yield
+    assert any(node.is_running and get_participant(node).prepared for node in cluster.first)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("preamble", ["yes", "no"])
+def test_a_rewritten_file_has_the_transaction(preamble: str) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        cluster = scene.cluster
+        async with stay_prepared(scene, client):
+            for node in cluster.nodes:
+                await cluster.order(node, "BGREWRITEAOF")
+            await trio.sleep(1)
+        crash(scene, 0, 1, 2, 3, power=True)
+        assert await read_both(scene) == [b"1", b"1"]
+
+    play(scenario, "appendfsync always", f"aof-use-rdb-preamble {preamble}")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("load", ["disabled", "swapdb"])
+def test_a_full_resync_has_the_transaction(load: str) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        cluster = scene.cluster
+        async with stay_prepared(scene, client):
+            scene.replica.crash(power=False)
+            files, folder = scene.replica.open_disk()
+            for name in files.list_folder(f"{folder}/appendonlydir"):
+                files.remove(f"{folder}/appendonlydir/{name}")
+            scene.replica.start()
+            await cluster.order(scene.replica, "PING")
+            await cluster.wait_until(lambda: bool(get_participant(scene.replica).prepared))
+            await trio.sleep(1)
+        scene.kill()
+        cluster.platform.heal()
+        await cluster.wait_until(lambda: get_participant(scene.replica).committed == 1)
+        assert await read_both(scene) == [b"1", b"1"]
+
+    play(scenario, f"repl-diskless-load {load}")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("place", [0, 2])
+@pytest.mark.parametrize("step", ["prepared", "decided"])
+def test_a_long_script_only_delays_the_commit(step: str, place: int) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        cluster = scene.cluster
+        happened = at_step(scene, step, lambda: None)
+        calls = round(1.5 / cluster.platform.call_seconds)
+
+        async def run_script(other: AsyncConnection) -> None:
+            await happened.wait()
+            (reply,) = await other.pipeline([("EVAL", SCRIPT, 1, "{d}" if place else "{c}", calls)])
+            assert reply == 1 or reply.code == "UNCONFIRMED"  # the sentinel replaces a busy master
+
+        with scene.connect(cluster.nodes[place]) as other:
+            await other.call("PING")
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(run_script, other)
+                assert (await client.pipeline(TRANSFER))[-1] == [1, 1]
+        assert await read_both(scene) == [b"1", b"1"]
+
+    play(scenario)
+
+
+@pytest.mark.long
+def test_a_locked_key_expires_only_after_the_commit() -> None:
+    """Otherwise the increment would make a new key, which never expires."""
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.call("SET", PREPARED_KEY, 5, "PX", 500)
+        async with stay_prepared(scene, client):
+            await trio.sleep(1.5)
+        assert await read_both(scene) == [None, b"1"]
+
+    play(scenario)
+
+
+@pytest.mark.long
+def test_a_locked_key_is_not_evicted() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        cluster = scene.cluster
+        await client.pipeline([("SET", PREPARED_KEY, 5), ("SET", "{c}", 5)])
+        async with stay_prepared(scene, client):
+            await cluster.call(scene.master, "CONFIG", "SET", "maxmemory", 1)
+            assert isinstance(await cluster.route(scene.master, "SET", "{c}", 6), ErrorReply)
+            await cluster.call(scene.master, "CONFIG", "SET", "maxmemory", 0)
+            assert await cluster.route(scene.master, "GET", "{c}") is None
+        assert await read_both(scene) == [b"6", b"1"]
+
+    play(scenario, "maxmemory-policy allkeys-random")

@@ -1,0 +1,88 @@
+"""A shop's accounts, stock and queue in several slots, and what must be true of them.
+
+Beside its counter, each account has a journal, to which every transfer appends its token. The
+journals give a serial order (:mod:`.serializability`), in which the transfers are then replayed.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from tests.workload.ledger import Outcome
+from tests.workload.platform import Broken
+from tests.workload.serializability import Transaction, find_serial_order
+
+OPENING_BALANCE: Final = 12  # of each account, and of the stock. A counter has the change since
+
+
+@dataclass(eq=False)
+class Order(Transaction):
+    """A request that may move ``amount`` from one account to another, unless that overdraws it.
+
+    ``counters`` are those that it has found, by account.
+    """
+
+    accounts: tuple[bytes, ...] = ()
+    amount: int = 0
+    may_overdraw: bool = False
+    counters: dict[bytes, int] = field(default_factory=dict)
+
+
+def name_journal(account: bytes) -> bytes:
+    """Return the key of an account's journal."""
+    return account + b":journal"
+
+
+class Shop:
+    """The keys and the history of one round. Consumers move tokens from ``queue`` to ``done``."""
+
+    def __init__(self, number: int) -> None:
+        def name(*keys: bytes) -> list[bytes]:
+            return [b"%b:%d" % (key, number) for key in keys]
+
+        self.bank = name(b"{a}ann", b"{a}abe", b"{b}bob", b"{b}bea", b"{c}cy", b"{c}cat")
+        self.stock, *self.sold = name(b"{b}stock", b"{a}sold", b"{b}sold", b"{c}sold")
+        self.queue, self.done = name(b"{b}orders", b"{a}shipped")
+        self.accounts = [*self.bank, self.stock, *self.sold]
+        self.lists = [*map(name_journal, self.accounts), self.queue, self.done]
+        self.history: list[Order] = []
+        self.deliveries: list[bytes] = []
+        self.sums: list[tuple[Order, int]] = []  # of all counters, by MGET
+        self.failures: list[Order] = []  # errors and timeouts that clients of routers have had
+
+    def check(self, lists: Mapping[bytes, list[bytes]], counters: Mapping[bytes, int]) -> None:
+        """Raise Broken unless one server could have given the replies, and have these data."""
+        for read, total in self.sums:
+            if total:
+                raise Broken(f"{read} is not atomic: the accounts are off by {total}")
+        # Moves keep the order, so the queue and its successor are one list that only grows.
+        journals = {**lists, self.queue: lists[self.done] + lists[self.queue]}
+        del journals[self.done]
+        model: Counter[bytes] = Counter()
+        for order in find_serial_order(self.history, journals):
+            assert isinstance(order, Order)
+            _compare(f"{order} has found", order.counters, model)
+            if order.accounts:
+                source, target = order.accounts
+                if order.may_overdraw or OPENING_BALANCE + model[source] >= order.amount:
+                    model[source] -= order.amount
+                    model[target] += order.amount
+        _compare("the round ends with", counters, model)
+        if wrong := Counter(self.deliveries) - Counter(lists[self.done]):
+            raise Broken(f"{list(wrong)} were delivered twice, or that was rolled back")
+        moves = [order for order in self.history if "LMOVE" in order.source]
+        unknown = sum(move.outcome is Outcome.UNKNOWN for move in moves)
+        if len(lists[self.done]) > len(self.deliveries) + unknown:
+            raise Broken(f"{self.done.decode()} has tokens that no consumer has received")
+
+
+def _compare(what: str, counters: Mapping[bytes, int], model: Counter[bytes]) -> None:
+    for account, counter in counters.items():
+        if counter != model[account]:
+            raise Broken(
+                f"not strictly serializable: {what} {counter} in {account.decode()}, but the "
+                f"transfers before that leave {model[account]}"
+            )

@@ -1,0 +1,193 @@
+"""The clients of a :mod:`.shop`. Those of a router use several slots, and cluster clients one."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import trio
+
+from sentrio.node.client.codec import Reply, Word
+from sentrio.node.client.errors import ErrorReply
+from tests.workload.clients import REFUSALS, UNKNOWN_OUTCOME_ERRORS, Client, Disconnected, Link
+from tests.workload.deployment import Deployment
+from tests.workload.ledger import Ledger, Outcome
+from tests.workload.platform import Broken, Process
+from tests.workload.requests import Requests
+from tests.workload.shop import OPENING_BALANCE, Order, Shop, name_journal
+
+# KEYS are two accounts and their journals. ARGV are a token, an amount and the opening balance.
+TRANSFER: Final = b"""
+local source = tonumber(redis.call('GET', KEYS[1]) or 0)
+local target = tonumber(redis.call('GET', KEYS[2]) or 0)
+local lengths = {redis.call('RPUSH', KEYS[3], ARGV[1]), redis.call('RPUSH', KEYS[4], ARGV[1])}
+if source + ARGV[3] >= tonumber(ARGV[2]) then
+    redis.call('SET', KEYS[1], source - ARGV[2])
+    redis.call('INCRBY', KEYS[2], ARGV[2])
+end
+return {lengths[1], lengths[2], source, target}
+"""
+LENGTHS: Final = b"""
+local lengths = {}
+for at, key in ipairs(KEYS) do lengths[at] = redis.call('LLEN', key) end
+return lengths
+"""
+
+
+class ShopClient(Client):
+    """A client of ``router``, or a cluster client if that is None. ``timeout`` is in seconds."""
+
+    def __init__(
+        self,
+        name: str,
+        deployment: Deployment,
+        ledger: Ledger,
+        requests: Requests,
+        shop: Shop,
+        *,
+        router: Process | None,
+        timeout: float,
+    ) -> None:
+        super().__init__(name, deployment, ledger, requests, is_routed=False, timeout=timeout)
+        self._router = router
+        self._shop = shop
+        self._actions = {
+            self._transfer_by_multi: 3,
+            self._transfer_by_script: 3,
+            self._transfer_by_watch: 2,
+            self._audit: 3,
+        }
+        if router is not None:
+            self._actions |= {self._add_up: 1, self._produce: 2, self._consume: 2}
+
+    def _filter(self, keys: Sequence[bytes], tag: bytes) -> list[bytes]:
+        """Return the keys that this client can use together."""
+        return [key for key in keys if self._router is not None or key.startswith(tag)]
+
+    def _begin_order(self, link: Link, kind: str) -> Order:
+        history = self._shop.history
+        source = f"{kind} over {link.name} to {link.host}"
+        history.append(Order(b"o%d" % len(history), source, trio.current_time()))
+        return history[-1]
+
+    def _begin_transfer(self, link: Link, tag: bytes, kind: str) -> Order:
+        """Return a transfer between two accounts of the bank, or a sale."""
+        draw, shop = self._draw, self._shop
+        order = self._begin_order(link, kind)
+        if kind != "MULTI" and self._filter([shop.stock], tag) and draw.random() < 0.5:
+            order.accounts = shop.stock, draw.choice(self._filter(shop.sold, tag))
+        else:
+            order.accounts = tuple(draw.sample(self._filter(shop.bank, tag), 2))
+        order.amount = draw.randint(1, 5)
+        order.appends = [name_journal(account) for account in order.accounts]
+        return order
+
+    async def _request(
+        self, link: Link, tag: bytes, order: Order, requests: Sequence[Sequence[Word]]
+    ) -> Reply:
+        """Return the last reply, which decides the order, or None. Raises Disconnected, Broken."""
+        failures = self._shop.failures if self._router is not None else []
+        try:
+            replies = await self._exchange(link, tag, requests)
+        except Disconnected:
+            failures.append(order)
+            raise
+        reply = replies[-1]
+        order.answered_at = trio.current_time()
+        if isinstance(reply, list) and any(isinstance(each, ErrorReply) for each in reply):
+            raise Broken(f"{order} is not atomic: it is answered with {reply!r}")
+        if not isinstance(reply, ErrorReply):
+            order.outcome = Outcome.REFUSED if reply is None else Outcome.ACKNOWLEDGED
+            return reply
+        order.error = "; ".join({each.text: 0 for each in replies if isinstance(each, ErrorReply)})
+        if reply.text.startswith(REFUSALS):
+            order.outcome = Outcome.REFUSED
+        elif not reply.text.startswith(("UNCONFIRMED ", *UNKNOWN_OUTCOME_ERRORS)):
+            raise Broken(f"{order} has an unexpected error")
+        failures.append(order)
+        return None
+
+    async def _transfer_by_multi(self, link: Link, tag: bytes) -> None:
+        order = self._begin_transfer(link, tag, "MULTI")
+        order.may_overdraw = True
+        source, target = order.accounts
+        changes = [("DECRBY", source, order.amount), ("INCRBY", target, order.amount)]
+        reply = await self._request(link, tag, order, _make_transaction(order, changes))
+        if reply is not None:
+            _note(order, reply[:2], [reply[2] + order.amount, reply[3] - order.amount])
+
+    async def _transfer_by_script(self, link: Link, tag: bytes) -> None:
+        order = self._begin_transfer(link, tag, "EVAL")
+        request: list[Word] = ["EVAL", TRANSFER, 4, *order.accounts, *order.appends]
+        request += [order.token, order.amount, OPENING_BALANCE]
+        reply = await self._request(link, tag, order, [request])
+        if reply is not None:
+            _note(order, reply[:2], reply[2:])
+
+    async def _transfer_by_watch(self, link: Link, tag: bytes) -> None:
+        order = self._begin_transfer(link, tag, "WATCH")
+        source, target = order.accounts
+        watching = self._begin_order(link, "WATCH alone")
+        reads = [("GET", source), ("GET", target)]
+        replies = []
+        for request in [("WATCH", source, target), *reads]:
+            replies.append(await self._request(link, tag, watching, [request]))
+            if watching.error:
+                raise Disconnected
+        counters = [int(reply or 0) for reply in replies[1:]]
+        amount = order.amount if OPENING_BALANCE + counters[0] >= order.amount else 0
+        changes = [("SET", source, counters[0] - amount), ("SET", target, counters[1] + amount)]
+        order.counters = dict(zip(order.accounts, counters, strict=True))
+        reply = await self._request(link, tag, order, _make_transaction(order, changes))
+        if reply is not None:
+            _note(order, reply[:2], counters)
+
+    async def _audit(self, link: Link, tag: bytes) -> None:
+        shop = self._shop
+        order = self._begin_order(link, self._draw.choice(["EVAL_RO", "reading MULTI"]))
+        accounts = self._filter(shop.accounts, tag)
+        accounts = self._draw.sample(accounts, min(4, len(accounts)))
+        keys = [name_journal(account) for account in accounts]
+        keys += [shop.queue, shop.done] if self._router is not None else []
+        requests: list[Sequence[Word]] = [("EVAL_RO", LENGTHS, len(keys), *keys)]
+        if "MULTI" in order.source:
+            requests = [("MULTI",), *(("LLEN", key) for key in keys)]
+            requests += [("MGET", *accounts), ("EXEC",)]
+        reply = await self._request(link, tag, order, requests)
+        if reply is None:
+            return
+        order.found = dict(zip(keys, reply, strict=False))
+        if shop.done in order.found:
+            order.found[shop.queue] += order.found.pop(shop.done)
+        if "MULTI" in order.source:
+            order.counters = {key: int(n or 0) for key, n in zip(accounts, reply[-1], strict=True)}
+
+    async def _add_up(self, link: Link, tag: bytes) -> None:
+        order = self._begin_order(link, "MGET")
+        reply = await self._request(link, tag, order, [("MGET", *self._shop.accounts)])
+        if reply is not None:
+            self._shop.sums.append((order, sum(int(counter or 0) for counter in reply)))
+
+    async def _produce(self, link: Link, tag: bytes) -> None:
+        order = self._begin_order(link, "RPUSH")
+        order.appends = [self._shop.queue]
+        await self._request(link, tag, order, [("RPUSH", self._shop.queue, order.token)])
+
+    async def _consume(self, link: Link, tag: bytes) -> None:
+        name = self._draw.choice(["LMOVE", "BLMOVE"])
+        request: list[Word] = [name, self._shop.queue, self._shop.done, "LEFT", "RIGHT"]
+        request += ["0.2"] if name == "BLMOVE" else []
+        reply = await self._request(link, tag, self._begin_order(link, name), [request])
+        if reply is not None:
+            self._shop.deliveries.append(reply)
+
+
+def _make_transaction(order: Order, changes: Sequence[Sequence[Word]]) -> list[Sequence[Word]]:
+    pushes = [("RPUSH", journal, order.token) for journal in order.appends]
+    return [("MULTI",), *pushes, *changes, ("EXEC",)]
+
+
+def _note(order: Order, lengths: Sequence[int], counters: Sequence[int]) -> None:
+    """Record the lengths of the journals after a transfer, and the counters before it."""
+    order.found = {key: length - 1 for key, length in zip(order.appends, lengths, strict=True)}
+    order.counters = dict(zip(order.accounts, counters, strict=True))
