@@ -29,7 +29,7 @@ SET: Final = Workload("SET", ["-t", "set"])
 GET: Final = Workload("GET", ["-t", "get"], fill_strings)
 MGET: Final = Workload("MGET", ["mget", *["key:__rand_int__"] * 10], fill_strings)
 # A router with only these rights cannot coordinate transactions, so it splits reads.
-SPLITTER_RIGHTS: Final = ("on", ">splitter", "+@all", "-cluster|transaction_ro")
+SPLITTER_RIGHTS: Final = ("on", ">splitter", "+ping", "+info", "+cluster")
 
 
 class Twemproxy(NamedTuple):
