@@ -123,6 +123,25 @@ def test_a_prepared_shard_that_gets_the_deciders_slot_does_not_decide(
     assert shard.lists[0] == ()
 
 
+@pytest.mark.parametrize("has_learned", [False, True])
+def test_a_commit_for_another_part_gets_no_replies(
+    world: CrossSlotWorld, has_learned: bool
+) -> None:
+    """That part has committed by itself, and then its slot 2 has moved here."""
+
+    def commit(slot: int) -> bytes:
+        argv = m.make_request(b"t", m.MORE, {slot: False}, m.COMMIT, [], True)
+        return shard.participant.receive(m.TransactionRequest(argv), 1, 0, [])
+
+    shard = world.owners[0]
+    send(shard, m.TRY, m.PREPARE, [1])
+    if has_learned:
+        shard.participant.learn(1, b"t", m.IS_COMMITTED, 0)
+        shard.replicate()
+        shard.fail_over()
+    assert [commit(2), commit(0)] == [m.LOST, m.DONE]
+
+
 def begin(world: CrossSlotWorld, kind: bytes, tokens: dict[object, bytes]) -> Rounds:
     """Return the rounds of a transaction that reads or writes slots 0 and 1."""
     attempt = Coordinator(CONTEXT, Router(world, 1), b"t", KnownLocks(), tokens)

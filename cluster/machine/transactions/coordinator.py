@@ -309,6 +309,8 @@ class Coordinator(Execution):
         self._may_be_committed = True
         if not prepared:
             return
+        for shard in prepared:
+            shard.missing = {shard.slot: False}  # so that no other part takes this for its own
         messages = [self._make_message(shard, COMMIT, []) for shard in prepared]
         yield messages
         for shard, each in zip(prepared, messages, strict=True):

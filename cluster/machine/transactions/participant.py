@@ -17,6 +17,8 @@ Invariants:
 - A decision is kept until no shard is prepared for it any more.
 - Shards are addressed by a slot, which does not move while it is locked or has a decision. If the
   decider's slot is at a prepared shard, the decider has therefore lost its part without committing.
+- A part that has committed by itself frees its slots, and one may move to another prepared shard.
+  So the coordinator's COMMIT names a slot that the part must have held.
 """
 
 from __future__ import annotations
@@ -92,20 +94,22 @@ class CommitOutcome:
     """The record of a committed part.
 
     At the decider, ``slots`` has its own slot, and one of each shard that may still be prepared. A
-    part that has committed without its coordinator leaves its ``replies`` instead.
+    part that has committed without its coordinator leaves its ``replies`` instead, and the slots
+    that it has ``held``.
     """
 
-    __slots__ = ("slots", "replies", "since", "is_obsolete")
+    __slots__ = ("slots", "held", "replies", "since", "is_obsolete")
 
-    def __init__(self, slots: list[int], replies: list[bytes], since: int) -> None:
+    def __init__(self, slots: list[int], held: list[int], replies: list[bytes], since: int) -> None:
         self.slots = slots
+        self.held = held
         self.replies = replies
         self.since = since
         self.is_obsolete = False  # it will be forgotten as soon as that can be logged
 
     @property
     def size(self) -> int:
-        return OUTCOME_BYTES + sum([len(wire) for wire in self.replies])
+        return OUTCOME_BYTES + 8 * len(self.held) + sum([len(wire) for wire in self.replies])
 
 
 class ParticipantDriver(Protocol):
@@ -250,6 +254,8 @@ class Participant:
         outcome = self.outcomes.get(request.txid)
         if outcome is None or outcome.slots or request.ending != COMMIT:
             return LOST
+        if any(slot not in outcome.held for slot in request.locks):
+            return LOST
         outcome.is_obsolete = True
         replies += outcome.replies
         return DONE
@@ -257,6 +263,8 @@ class Participant:
     def _end_prepared(
         self, part: TransactionPart, request: TransactionRequest, replies: list[bytes]
     ) -> bytes:
+        if any(slot not in self.locks.held[part.txid] for slot in request.locks):
+            return LOST
         if request.ending == COMMIT and not request.slots:  # with slots, it is for the decider
             replies += self._commit(part, [], False, part.since)
         elif request.ending == RELEASE:
@@ -300,12 +308,14 @@ class Participant:
     def _commit(
         self, part: TransactionPart, slots: list[int], keeps_replies: bool, now: int
     ) -> list[bytes]:
+        held = list(self.locks.held[part.txid]) if keeps_replies else []
+
         def make_entry(replies: list[bytes]) -> bytes:
             entry = b""
             if self.prepared.pop(part.txid, None) is not None:
                 entry = encode_request([END_RECORD, part.txid])
             if slots or keeps_replies:
-                outcome = CommitOutcome(slots, replies if keeps_replies else [], now)
+                outcome = CommitOutcome(slots, held, replies if keeps_replies else [], now)
                 self._keep(part.txid, outcome)
                 entry += _encode_outcome(part.txid, outcome)
             return entry
@@ -428,8 +438,9 @@ class Participant:
                 self.prepared[record[1]] = record
             elif kind == END_RECORD and len(record) == 2:
                 self.prepared.pop(record[1], None)
-            elif kind == OUTCOME_RECORD and len(record) >= 3:
-                self._keep(record[1], CommitOutcome(parse_numbers(record[2]), record[3:], now))
+            elif kind == OUTCOME_RECORD and len(record) >= 4:
+                slots, held = parse_numbers(record[2]), parse_numbers(record[3])
+                self._keep(record[1], CommitOutcome(slots, held, record[4:], now))
             elif kind == FORGET_RECORD:
                 for txid in record[1:]:
                     self._drop(txid)
@@ -438,4 +449,5 @@ class Participant:
 
 
 def _encode_outcome(txid: bytes, outcome: CommitOutcome) -> bytes:
-    return encode_request([OUTCOME_RECORD, txid, format_numbers(outcome.slots), *outcome.replies])
+    slots, held = format_numbers(outcome.slots), format_numbers(outcome.held)
+    return encode_request([OUTCOME_RECORD, txid, slots, held, *outcome.replies])
