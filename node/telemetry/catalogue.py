@@ -504,6 +504,15 @@ CLUSTER: Final = [
     _gauge("cluster_size", "", "Masters with slots."),
     _gauge("cluster_current_epoch", "", "Current epoch of the cluster."),
     _gauge("cluster_my_epoch", "", "Config epoch of the node's shard."),
+    _gauge("cluster_transactions_open", "", "Transactions over several slots, not yet prepared."),
+    _gauge("cluster_transactions_prepared", "", "Prepared transactions that await a decision."),
+    _gauge("cluster_transactions_outcomes", "", "Records of committed transactions."),
+    _gauge("cluster_transactions_decisions", "", "Decisions that other shards may still ask for."),
+    _gauge("cluster_transactions_bytes", "", "Memory of transactions and their records."),
+    # Without `_total`, as redis_exporter names them.
+    _gauge("cluster_transactions_committed", "", "Transactions committed since the start."),
+    _gauge("cluster_transactions_aborted", "", "Writing transactions aborted since the start."),
+    _gauge("cluster_transactions_resolved", "", "Transactions that ended without their router."),
     _gauge(
         "cluster_stats_messages_sent",
         "cluster_messages_sent_total",

@@ -17,7 +17,7 @@ from tests.wire import Client, Map, Reply
 OWN: Final = {
     *("sentrio_version", "sentrio_core", "sentrio_extensions", "python_version"),
     "lazyfree.pending-bytes",
-    "slave_failed_commands",
+    *("slave_failed_commands", "host_id"),
 }
 # New in 7.2 or later, and in Sentrio.
 SINCE_7_0: Final = {

@@ -95,8 +95,8 @@ def test_the_right_to_list_routers_adds_none(cluster: Cluster, admin: Client) ->
     assert admin("ACL", "SETUSER", "viewer", "on", ">pass", "+cluster|routers") == OK
     with Client(cluster[0]) as viewer:
         assert viewer("AUTH", "viewer", "pass") == OK
-        for words in (("ROUTERS", "ANNOUNCE"), ("ROUTER_ANNOUNCE",)):
-            assert isinstance(viewer("CLUSTER", *words, "127.0.0.1", 1), Error)
+        assert isinstance(viewer("CLUSTER", "ROUTERS", "ANNOUNCE", "127.0.0.1", 1), Error)
+        assert isinstance(viewer("CLUSTER", "ROUTER_ANNOUNCE", "127.0.0.1", 1), Error)
         assert isinstance(viewer("CLUSTER", "ROUTERS"), list)
     assert admin("ACL", "DELUSER", "viewer") == 1
 

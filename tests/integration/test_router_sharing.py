@@ -200,8 +200,8 @@ def test_a_script_of_the_router_can_be_killed(router: int, client: Client) -> No
 
 
 def test_commands_of_a_long_script_are_sent_at_once(cluster: Cluster) -> None:
-    """If each waited for the router's periodic work, the client would time out."""
-    script = "for i = 1, 100 do for j = 1, 2e6 do end redis.call('SET', KEYS[1], i) end return 1"
+    """If each waited for the router's periodic work, the script would exceed its time limit."""
+    script = "for i = 1, 12 do for j = 1, 2e6 do end redis.call('SET', KEYS[1], i) end return 1"
     with RouterProcess(cluster.nodes, "--hz", "1") as quiet, Client(quiet) as client:
         assert client("EVAL", script, 2, "a", "b") == 1
 

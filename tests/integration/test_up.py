@@ -477,12 +477,14 @@ def test_it_has_a_port_for_clients_without_cluster_support(command: str, tmp_pat
             router = where(folder)["router"]
             assert router["port"] > 6379
             words = ["redis-cli", "-u", router["url"]]
-            pairs = [word for n in range(20) for word in (f"key:{n}", str(n))]
-            assert subprocess.check_output([*words, "MSET", *pairs]) == b"OK\n"
+            for n in range(20):
+                assert subprocess.check_output([*words, "SET", f"key:{n}", str(n)]) == b"OK\n"
             assert subprocess.check_output([*words, "DBSIZE"]) == b"20\n"
             selected = subprocess.check_output([*words, "SELECT", "15"])
             is_ours = command == " ".join(node_command())
             assert selected.startswith(b"OK" if is_ours else b"ERR SELECT is not allowed")
+            written = subprocess.check_output([*words, "MSET", "a", "1", "b", "2"])
+            assert written.startswith(b"OK" if is_ours else b"CROSSSLOT")
             psutil.Process(router["process_id"]).kill()
             running.wait_for("--start")
             started = sentrio("up", "--dir", str(folder), "--start", str(router["port"]))
