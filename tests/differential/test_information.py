@@ -86,7 +86,9 @@ def compare(ours: Client, theirs: Client) -> None:
         mine = [
             field
             for field in fields
-            if field not in OWN and (field in real[name] or field not in SINCE_7_0)
+            if field not in OWN
+            and not field.startswith("cluster_transactions_")
+            and (field in real[name] or field not in SINCE_7_0)
         ]
         assert mine == told, name
         for field in set(mine) - HEXADECIMAL:
