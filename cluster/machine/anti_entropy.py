@@ -6,7 +6,7 @@ sees another digest than its own sends a summary of its versions, and gets the n
 So a node that starts, joins or was cut off catches up with its first ping.
 
 Only Sentrio's nodes take part. The messages are the payload of MODULE packets, and pass through a
-:class:`MessageCipher`, because the bus authenticates nobody.
+:class:`MessageCipher`, because the bus has no authentication.
 """
 
 from __future__ import annotations

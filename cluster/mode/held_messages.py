@@ -1,7 +1,7 @@
 """Keeps published messages off the cluster bus until the shard's log is committed.
 
 A message may reveal a write that is then rolled back. And a router sends PUBLISH again if the shard
-has no record of it, so nobody may have received it by then.
+has no record of it, so it must not have been delivered by then.
 """
 
 from __future__ import annotations

@@ -20,9 +20,8 @@ import trio
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.cross_slot.elements import LIST_MOVES
-from sentrio.cluster.router.cross_slot.keys import NULLS
 from sentrio.cluster.router.dispatcher import SKIPPED, UNBOUND
-from sentrio.cluster.router.encoded import read_items, read_number, read_text
+from sentrio.cluster.router.encoded import NULLS, read_items, read_number, read_text
 from sentrio.cluster.router.guard import MULTI_SLOT, NO_SLOT, Client, RouterGuard
 from sentrio.cluster.router.merging import merge_logical_and
 from sentrio.cluster.router.upstream import Callback, Identity, Pool, RequestGroup

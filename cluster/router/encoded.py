@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from sentrio.node.protocol.replies import ReplySplitter
+
+NULLS: Final = (b"*-1\r\n", b"$-1\r\n", b"_\r\n")
 
 
 def read_items(wire: bytes) -> list[bytes]:

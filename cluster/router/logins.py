@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.router.broadcasting import URGENT
 from sentrio.cluster.router.guard import NO_SLOT, NO_TOUCH, Client, RouterGuard
-from sentrio.cluster.router.upstream import Callback, Identity, Pool, RequestGroup
+from sentrio.cluster.router.upstream import ABORTED, Callback, Identity, Pool, RequestGroup
 from sentrio.node.acl.users import DEFAULT
 from sentrio.node.engine.command import ADMIN, NO_AUTH, Command
 from sentrio.node.engine.cursor import ArgumentCursor
@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from sentrio.node.engine.session import Session
 
 DENIED: Final = b"-NOPERM"
-ABORTED: Final = b"-EXECABORT Transaction discarded because of: "
 # Transient errors, which say nothing about the user's permissions.
 UNAVAILABLE: Final = (b"BUSY ", b"LOADING ", b"CLUSTERDOWN ", b"MASTERDOWN ", b"TRYAGAIN ")
 # Authentication and ACL errors, which a retry cannot fix.

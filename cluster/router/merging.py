@@ -8,6 +8,7 @@ from typing import Final
 
 from sentrio.cluster.router.dispatcher import SKIPPED
 from sentrio.cluster.router.encoded import (
+    NULLS,
     read_items,
     read_number,
     write_items,
@@ -23,8 +24,6 @@ from sentrio.node.protocol.replies import ERROR
 Merge = Callable[[list[bytes]], bytes]
 # Requests, each with the slot whose owner executes it.
 Parts = list[tuple[int, list[bytes]]]
-
-NULLS: Final = (b"$-1\r\n", b"_\r\n")
 
 
 class ReplyCollector:
@@ -85,7 +84,7 @@ def concatenate(parts: list[bytes]) -> bytes:
 
 def merge_logical_and(parts: list[bytes]) -> bytes:
     """Return the least number, or the least of each position in arrays."""
-    if parts[0][0] != 42:
+    if parts[0][0] != ord("*"):
         return merge_min(parts)
     return write_items(
         [merge_min(list(each)) for each in zip(*map(read_items, parts), strict=True)]

@@ -43,7 +43,7 @@ def find_id_base(run_id: str) -> int:
 
     Two servers have the same base with a probability of one in two million.
     """
-    return crc32(run_id.encode()) % MAX_SERVER_NUMBER + 1 << CLIENT_BITS
+    return (crc32(run_id.encode()) % MAX_SERVER_NUMBER + 1) << CLIENT_BITS
 
 
 class Peers:

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from sentrio.cluster.router.encoded import (
+    NULLS,
     read_items,
     read_number,
     read_pairs,
@@ -19,7 +20,7 @@ from sentrio.cluster.router.encoded import (
     write_pairs,
     write_text,
 )
-from sentrio.cluster.router.merging import NULLS, merge_max, merge_min, merge_sum
+from sentrio.cluster.router.merging import merge_max, merge_min, merge_sum
 
 AGGREGATES: Final = b"*%"
 INTEGER: Final = ord(":")

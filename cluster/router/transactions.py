@@ -26,9 +26,10 @@ from sentrio.cluster.router.cross_slot.planner import is_script, lock_keys
 from sentrio.cluster.router.cursors import SCANS, ScanStep
 from sentrio.cluster.router.encoded import read_items, write_items
 from sentrio.cluster.router.guard import MULTI_SLOT, NO_SLOT, UNSHAREABLE, Client, RouterGuard
-from sentrio.cluster.router.logins import ABORTED, DENIED
+from sentrio.cluster.router.logins import DENIED
 from sentrio.cluster.router.merging import ReplyCollector, take_first
 from sentrio.cluster.router.upstream import (
+    ABORTED,
     DISCARDED,
     NOT_EXECUTED,
     UNCONFIRMED,

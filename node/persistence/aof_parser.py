@@ -12,10 +12,9 @@ import re
 from typing import Final
 
 from sentrio.node.persistence.aof_position import parse_position
-from sentrio.node.protocol.resp import take_requests_with_ends
+from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES, take_requests_with_ends
 
 _CACHED_NUMBERS: Final = 1000
-MAX_ARGUMENT_BYTES: Final = 1 << 40
 """Effectively unlimited: `proto-max-bulk-len` does not apply to the log."""
 MAX_HEADER_BYTES: Final = 128
 """The limit for the line that starts a request or an argument."""
@@ -90,7 +89,7 @@ class AofParser:
         while at < size:
             if is_canonical:
                 at += take_requests_with_ends(
-                    data[at:], MAX_ARGUMENT_BYTES, requests, ends, base + at
+                    data[at:], MAX_LOGGED_BULK_BYTES, requests, ends, base + at
                 )
                 if at == size:
                     break

@@ -425,6 +425,8 @@ The last argument is the offset of the data."""
 LARGE_ARGUMENT_BYTES: Final = 16 * 1024
 MAX_INLINE_BYTES: Final = 64 * 1024  # PROTO_INLINE_MAX_SIZE
 MAX_ARGUMENTS: Final = 2**31 - 1
+# The limit for arguments in a command log, which were checked when they first arrived.
+MAX_LOGGED_BULK_BYTES: Final = 1 << 40
 # Limits for clients that have not authenticated (in Redis since 6.2.6).
 MAX_UNAUTHENTICATED_ARGUMENTS: Final = 10
 MAX_UNAUTHENTICATED_BULK_BYTES: Final = 16384

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.node.protocol.resp import take_requests, wire_size
+from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES, take_requests, wire_size
 from sentrio.node.protocol.words import split_words
 
 # An empty line, which the receiver skips. A master sends it while it makes a snapshot, and a
@@ -20,7 +20,6 @@ from sentrio.node.protocol.words import split_words
 KEEPALIVE: Final = b"\n"
 
 _MAX_LINE_BYTES: Final = 64 * 1024
-_MAX_BULK_BYTES: Final = 1 << 40
 
 
 class StreamError(Exception):
@@ -67,7 +66,7 @@ class StreamParser:
         self._ends = None
         self._wanted = 0
         requests: list[list[bytes]] = []
-        used = take_requests(data, _MAX_BULK_BYTES, requests)
+        used = take_requests(data, MAX_LOGGED_BULK_BYTES, requests)
         if used < len(data) and _take_request(data, used)[1] >= 0:
             requests, self._ends = self._parse_exactly(data)
             used = self._ends[-1]

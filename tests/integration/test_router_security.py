@@ -1,4 +1,4 @@
-"""What the routers and nodes use among themselves gives nobody further rights."""
+"""The internal commands and messages of routers and nodes allow no privilege escalation."""
 
 from __future__ import annotations
 

@@ -49,7 +49,7 @@ from sentrio.cluster.machine.transactions.messages import (
     parse_locks,
     parse_numbers,
 )
-from sentrio.node.protocol.resp import encode_request, take_requests
+from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES, encode_request, take_requests
 
 # How long a coordinator may be silent, or leave a prepared part or a decision unresolved.
 COORDINATOR_TIMEOUT_MS: Final = 1_000
@@ -57,7 +57,6 @@ MAX_OPEN_MS: Final = 10_000  # coordinators give up earlier, so this only guards
 RETENTION_MS: Final = 120_000  # of replies that the coordinator has not fetched
 MAX_RETAINED_BYTES: Final = 64 * 1024 * 1024  # of such replies, and of decisions
 OUTCOME_BYTES: Final = 256  # the memory of an outcome, besides its replies
-MAX_BULK_BYTES: Final = 1 << 40  # nothing in the log is too large
 
 # The first words of the records in a log entry.
 PREPARE_RECORD: Final = b"prepare"
@@ -177,7 +176,7 @@ class Participant:
             part = self.parts[txid] = TransactionPart(txid, 0, now)
             part.is_started = True
             part.decider, part.time, part.size = int(record[2]), int(record[3]), len(record[6])
-            take_requests(record[6], MAX_BULK_BYTES, part.changes)
+            take_requests(record[6], MAX_LOGGED_BULK_BYTES, part.changes)
             self.locks.acquire(txid, parse_locks(record[4], record[5]))
 
     def end(self) -> None:
@@ -431,7 +430,7 @@ class Participant:
     def replay(self, entry: bytes, now: int) -> None:
         """Apply an entry of the log. Raises ValueError."""
         records: list[list[bytes]] = []
-        take_requests(entry, MAX_BULK_BYTES, records)
+        take_requests(entry, MAX_LOGGED_BULK_BYTES, records)
         for record in records:
             kind = record[0]
             if kind == PREPARE_RECORD and len(record) == 7 and (record[2] + record[3]).isdigit():

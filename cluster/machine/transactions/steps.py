@@ -16,6 +16,7 @@ replies. A plan may be started several times, so it must have no other effects::
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator
 from typing import Final
 
@@ -27,7 +28,7 @@ COMMITTING: Final = 1  # to the owner of its slot, exactly once
 DIRECT: Final = 2  # as an ordinary request of the client, to the owner of its slot
 DIRECT_READ: Final = 3  # the same for one that may be repeated
 WATCH_CHECK: Final = 4  # as an empty transaction on the client's watching connection
-YIELD: Final = 5  # not at all: the plan continues after `slot` nanoseconds, and other work
+YIELD: Final = 5  # not at all: the plan continues after `delay_ns`, and other work
 
 
 class StepContext:
@@ -84,7 +85,7 @@ class Step:
 class Message:
     """A request that the router sends. It sets ``reply``, encoded, and ``origin``."""
 
-    __slots__ = ("delivery", "node", "slot", "argv", "context", "reply", "origin")
+    __slots__ = ("delivery", "node", "slot", "argv", "context", "delay_ns", "reply", "origin")
 
     def __init__(self, delivery: int, node: object, slot: int, argv: list[bytes]) -> None:
         self.delivery = delivery
@@ -92,6 +93,7 @@ class Message:
         self.slot = slot
         self.argv = argv
         self.context: StepContext | None = None  # for direct messages
+        self.delay_ns = 0  # for YIELD
         self.reply = b""
         self.origin = ""
 
@@ -103,12 +105,19 @@ Finish = Callable[[], bytes]
 Plan = Generator[Round, None, Finish]
 
 
+def pause(delay_ns: int = 0) -> Round:
+    """Return a round that sends nothing, and lets other work run for at least ``delay_ns``."""
+    message = Message(YIELD, None, 0, [])
+    message.delay_ns = delay_ns
+    return [message]
+
+
 def reply_with(wire: bytes) -> Finish:
     """Return the result of a plan whose encoded reply is known."""
     return lambda: wire
 
 
-class Execution:
+class Execution(ABC):
     """One attempt to execute a plan. Its generators raise the exceptions of :mod:`.coordinator`.
 
     home_slot      where steps without keys go, if no other step has chosen a shard
@@ -141,15 +150,17 @@ class Execution:
         """Return a slot for a step that any shard can execute."""
         return self.home_slot
 
+    @abstractmethod
     def lock(self, slot: int, is_exclusive: bool) -> None:
         """Lock a slot before the next step runs."""
 
+    @abstractmethod
     def lock_shard(self, slot: int, is_exclusive: bool) -> None:
         """Lock all slots of the shard that has this one, before the next step runs."""
 
+    @abstractmethod
     def run(self, steps: list[Step]) -> Rounds:
         """Execute steps now, in order. They see the changes of all steps that were deferred."""
-        raise NotImplementedError
 
     def defer(self, step: Step, is_awaited: bool = True) -> None:
         """Execute a step as late as possible: at the commit, a write needs no copy of its key.
@@ -170,9 +181,9 @@ class Execution:
         """Send a command that uses no data as an ordinary request, after the commit."""
         self._afterwards.append(step)
 
+    @abstractmethod
     def commit(self) -> Rounds:
         """Execute the deferred steps, and make all changes take effect."""
-        raise NotImplementedError
 
     def abort(self) -> Round:
         """Return the messages that end a failed attempt. Their replies do not matter."""

@@ -14,9 +14,8 @@ from sentrio.cluster.machine.state import slot_bitmap
 from sentrio.cluster.mode.routing import Redirector
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.engine import Engine
-from sentrio.node.protocol.resp import encode_request, take_requests
+from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES, encode_request, take_requests
 
-MAX_BULK_BYTES: Final = 1 << 40  # no argument in the log is too large
 FLUSHES: Final = frozenset((b"flushall", b"flushdb"))
 
 
@@ -68,7 +67,7 @@ class SlotLog:
         if not self._unparsed:
             return b""
         requests: list[list[bytes]] = []
-        take_requests(b"".join(self._unparsed), MAX_BULK_BYTES, requests)
+        take_requests(b"".join(self._unparsed), MAX_LOGGED_BULK_BYTES, requests)
         self._unparsed = []
         parts: list[bytes] = []
         for argv in requests:

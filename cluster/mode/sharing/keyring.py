@@ -1,6 +1,6 @@
 """Protects the shared table on the cluster bus, which anyone who reaches its port can join.
 
-Whoever can write to the table can make himself a user. So a message is only for those who know a
+Write access to the table is enough to create a user. So a message is only for peers that know a
 *secret* of this node: `masterauth`, or the password of a user with all rights. A node that lets
 anyone do everything has nothing to protect, and exchanges messages in the clear.
 

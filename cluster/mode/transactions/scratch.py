@@ -11,9 +11,8 @@ from sentrio.node.engine.proxies import ROUTER_NAME
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.observer import KeyspaceObserver
-from sentrio.node.protocol.resp import Reply, take_requests
+from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES, Reply, take_requests
 
-MAX_BULK_BYTES: Final = 1 << 40  # no argument in the log is too large
 ALL_EVENTS: Final = (1 << 30) - 1
 # Not 0, which stands for a client whose commands have been accepted before.
 SESSION_ID: Final = -1
@@ -91,7 +90,7 @@ class ScratchEngine(KeyspaceObserver):
 
     def _log(self, wire: bytes) -> None:
         requests: list[list[bytes]] = []
-        take_requests(wire, MAX_BULK_BYTES, requests)
+        take_requests(wire, MAX_LOGGED_BULK_BYTES, requests)
         db = self.effects[-1][0] if self.effects else 0
         for argv in requests:
             if argv[0] == b"SELECT":

@@ -38,6 +38,7 @@ from sentrio.cluster.machine.transactions.steps import (
     Plan,
     Rounds,
     StepContext,
+    pause,
 )
 from sentrio.cluster.router.cross_slot.splitting import SplitExecution
 from sentrio.cluster.router.dispatcher import DROPPED, RETRY_DELAY_NS, UNBOUND
@@ -322,7 +323,7 @@ class Job:
             conflicts += failure.is_conflict
             if not failure.is_conflict or conflicts > MAX_IMMEDIATE_RETRIES:
                 dispatcher.refresh_soon()
-                yield [Message(YIELD, None, RETRY_DELAY_NS, [])]
+                yield pause(RETRY_DELAY_NS)
             error_reply = self._check_retry(failure.is_conflict, engine.ended_ns - first_ns)
             if error_reply:
                 self._reply = error_reply
@@ -448,7 +449,7 @@ class _Delivery(Receiver):
 
 
 async def _continue_later(delivery: _Delivery) -> None:
-    await trio.sleep(delivery.message.slot / 1e9)
+    await trio.sleep(delivery.message.delay_ns / 1e9)
     dispatcher = delivery.job.coordination.dispatcher
     dispatcher.engine.refresh()
     delivery.finish(b"")

@@ -13,8 +13,8 @@ from typing import Final
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.transactions.messages import CHECK, READ, WRITE
 from sentrio.cluster.machine.transactions.steps import Execution, Plan, Step, reply_with
-from sentrio.cluster.router.cross_slot.keys import NULLS, find_error, merge_replies
-from sentrio.cluster.router.encoded import read_items, read_number, read_text, write_items
+from sentrio.cluster.router.cross_slot.keys import find_error, merge_replies
+from sentrio.cluster.router.encoded import NULLS, read_items, read_number, read_text, write_items
 from sentrio.node.engine.command import Command
 from sentrio.node.protocol.resp import NULL_ARRAY, ReplyError, encode, encode_error
 from sentrio.node.types.list.commands import ListMoveOptions

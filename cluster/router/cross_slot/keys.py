@@ -15,7 +15,7 @@ from sentrio.cluster.machine.transactions.messages import (
     WRITE,
 )
 from sentrio.cluster.machine.transactions.steps import Execution, Finish, Plan, Step, reply_with
-from sentrio.cluster.router.encoded import read_items, read_number, read_text, write_items
+from sentrio.cluster.router.encoded import NULLS, read_items, read_number, read_text, write_items
 from sentrio.cluster.router.merging import Merge, find_merge, take_first
 from sentrio.node.engine import command as commands
 from sentrio.node.engine.command import Command
@@ -24,7 +24,6 @@ from sentrio.node.protocol.replies import ERROR
 from sentrio.node.services.keys.sort import SortPattern
 
 CHUNK_BYTES: Final = 512 * 1024  # of a value, so that no `proto-max-bulk-len` is too low
-NULLS: Final = (b"*-1\r\n", b"$-1\r\n", b"_\r\n")
 
 
 def is_divisible(command: Command) -> bool:

@@ -16,12 +16,11 @@ from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.transactions.coordinator import AttemptFailed
 from sentrio.cluster.machine.transactions.messages import CHECK, DEFER, READ, StepRefused
 from sentrio.cluster.machine.transactions.steps import (
-    YIELD,
     Execution,
-    Message,
     Plan,
     Round,
     StepContext,
+    pause,
     reply_with,
 )
 from sentrio.cluster.router.cross_slot.planner import (
@@ -311,7 +310,7 @@ class ScriptPlans:
         while runner.run is not None:
             reply = b""
             if call is None:
-                yield [Message(YIELD, None, 0, [])]
+                yield pause()
             else:
                 old = execution.context
                 if self.on_call is not None and call[2]:

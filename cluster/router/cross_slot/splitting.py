@@ -19,6 +19,12 @@ NEEDS_ONE_NODE: Final = (
 class SplitExecution(Execution):
     """Sends each step to the owner of its slot. A CHECK gets an empty reply: the nodes check."""
 
+    def lock(self, slot: int, is_exclusive: bool) -> None:
+        """Do nothing: these nodes have no locks."""
+
+    def lock_shard(self, slot: int, is_exclusive: bool) -> None:
+        """Do nothing: these nodes have no locks."""
+
     def run(self, steps: list[Step]) -> Rounds:
         if any(step.kind == FETCH for step in steps):
             raise StepRefused(NEEDS_ONE_NODE)
