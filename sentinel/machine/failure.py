@@ -118,6 +118,8 @@ class DownDetector:
         """Ask the members about their links, if a master's port has begun to refuse connections."""
         if isinstance(instance, Master) and instance.has_served:
             self._machine.monitoring.request_replica_info(instance)
+            for replica in instance.replicas.values():
+                self._machine.links.connect_now(replica)  # a new connection begins with INFO
         elif instance.has(PROMOTED) and instance.sync is not None:
             self._machine.wake()
 

@@ -77,6 +77,11 @@ class Links:
             link.messages_since = now
             self._driver.open(link, "messages")
 
+    def connect_now(self, instance: Instance) -> None:
+        """Begin to open missing connections, without waiting for the next attempt."""
+        instance.link.last_attempt = 0
+        self.maintain(instance)
+
     def _reconnect_interval(self, link: InstanceLink) -> int:
         period = self._timings.ping_period
         if not link.ping_sent or any(user.has(S_DOWN) for user in link.users):

@@ -6,7 +6,14 @@ from collections.abc import Collection
 from typing import TYPE_CHECKING, Literal
 
 from sentrio.sentinel.machine.in_sync import has_in_sync_set
-from sentrio.sentinel.machine.state import NONE, S_DOWN, InstanceAddress, Master, ReplicaInstance
+from sentrio.sentinel.machine.state import (
+    MASTER_DOWN,
+    NONE,
+    S_DOWN,
+    InstanceAddress,
+    Master,
+    ReplicaInstance,
+)
 
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import SentinelMachine
@@ -49,6 +56,9 @@ class MasterSwitch:
         master.address = master.link.address = address
         master.o_down_since = 0
         master.s_down_since = 0
+        for peer in master.peers.values():
+            # Redis keeps these reports for five seconds, although they concern the old master.
+            peer.flags &= ~MASTER_DOWN
         for replica in kept:
             replica.flags &= S_DOWN
             replica.repaired_at = replica.misdirected_since = 0

@@ -62,8 +62,7 @@ class RecordFollower:
             if self.load_record(master) or is_new_client:
                 # A node has just started or changed, so the next periodic request is too late.
                 for server in (master, *master.replicas.values()):
-                    server.link.last_attempt = 0
-                    machine.links.maintain(server)
+                    machine.links.connect_now(server)
                     machine.monitoring.request_info(server, even_if_pending=True)
                 machine.wake_soon()
 

@@ -61,6 +61,30 @@ def test_a_member_that_notices_late_is_asked_again() -> None:
     assert measure_detection(stage) <= 20
 
 
+def test_a_member_without_a_connection_is_asked_at_once() -> None:
+    """A former master's clients are disconnected when it returns, the sentinels among them."""
+    stage = SyncStage(1001)
+    stage.kill(1001)
+    stage.run(10)
+    stage.up.add(1001)
+    stage.crash_master()
+    assert measure_detection(stage) <= 10
+
+
+def test_reports_about_a_former_master_do_not_count_for_its_successor() -> None:
+    stage = SyncStage(1001, 1002)
+    stage.crash_master()
+    stage.win_election()
+    stage.set_replica(1002, 1001, epoch=3)
+    stage.promote(1001, 3, 1002)
+    stage.run_until("+switch-master")
+    stage.run(100)
+    stage.events.clear()
+    stage.crash_master()
+    stage.run_until("+sdown")
+    assert "+odown" not in stage.names_of_events()
+
+
 def test_a_connection_that_is_closed_without_a_reply_counts_as_refused() -> None:
     stage = SyncStage(1001)
     stage.set_replica(1001, down=0)
