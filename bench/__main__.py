@@ -172,9 +172,9 @@ ROUTER_METHOD = (
     "each, within which the two alternate about every 0.15 s; medians. `Redis` stands for the node "
     "here. All processes share the machine's cores, so on two cores redis-benchmark, the router "
     "and the node compete for them. In the last table, each shard has a replica in sync and "
-    "append-only files, and the two sides alternate once a round. twemproxy is Debian's "
-    "nutcracker, in front of the same master. A router splits MGET if it lacks the right to "
-    "coordinate transactions."
+    "append-only files, and processor times are means. twemproxy is Debian's nutcracker, in front "
+    "of the same master. For MULTI and MGET, the two sides alternate once a round. A router splits "
+    "MGET if it lacks the right to coordinate transactions."
 )
 
 TYPE_METHOD = (

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import socket
+import statistics
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -15,7 +16,7 @@ from typing import Final, NamedTuple
 from bench.duel import Duel
 from bench.exchanges import Exchange, measure_exchanges
 from bench.load import Contender, Setting, Workload, fill_strings, must, send_load
-from bench.rounds import measure_medians
+from bench.rounds import measure_medians, run_rounds
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.testing import Cluster, RouterProcess, ServerProcess, free_port, wait_until
 from tests.wire import Client, encode
@@ -99,11 +100,13 @@ def _compare_proxies(
     rounds: int,
     seconds: float,
 ) -> Duel:
-    requests = Contender(router).calibrate(workload, setting, seconds)
+    slices = setting.count_slices(seconds)
+    requests = Contender(router).calibrate(workload, setting, seconds) // slices
     proxies: list[RouterProcess | Twemproxy] = [router, twemproxy]
-    ours, theirs = measure_medians(
-        lambda proxy: send_load(proxy, workload, setting, requests).cpu, proxies, rounds
+    found = run_rounds(
+        lambda proxy: send_load(proxy, workload, setting, requests).cpu, proxies, rounds * slices
     )
+    ours, theirs = map(statistics.fmean, found)  # the system counts processor time in coarse steps
     name = f"processor time of the router and of twemproxy, {workload.name}, {setting.name}"
     return Duel(name, "µs", ours, theirs, MAX_COST_BESIDE_TWEMPROXY)
 
