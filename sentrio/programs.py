@@ -140,7 +140,7 @@ def run_router(arguments: Sequence[str]) -> int:
         "router",
         "router",
         ROLE_MASTER,
-        lambda config: None,
+        composition.set_defaults,
         refuse_statement,
         composition.compose,
         lambda config: "router",

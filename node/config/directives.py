@@ -124,7 +124,8 @@ NETWORK: Final[list[Directive]] = [
         "Microseconds for which the server polls for the next request before it sleeps, while "
         "requests follow each other that fast; 0 for never. A server that works more than it "
         "waits, and has a core to itself, polls up to six times as long, but at most 1 ms. That "
-        "serves fast clients sooner, and takes more processor time. Only on Linux.",
+        "serves fast clients sooner, and takes more processor time. Only on Linux. A router's "
+        "default is 0.",
     ),
     Integer("maxclients", 10000, 1, UINT_MAX, "Clients that may be connected at the same time."),
     Bool(
