@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from sentrio.cluster.machine.transactions.participant import MAX_OPEN_MS
 from sentrio.testing import Cluster, ServerProcess, wait_until
 from tests.clusters import OURS, make_cluster
 from tests.wire import OK, Client, Error, Reply
@@ -153,3 +154,21 @@ def test_a_nodes_script_does_not_see_a_locked_key(cluster: Cluster) -> None:
             ["EVAL", "return redis.call('get', 'c')", 1, "b"],
         )
     assert "Declare the key" in repr(replies[1])
+
+
+def test_a_release_that_is_refused_still_frees_the_locks(cluster: Cluster) -> None:
+    with Client(cluster[0]) as link, Client(cluster[0]) as scripter:
+        assert link("CONFIG", "SET", "busy-reply-threshold", 1) == OK
+        began = time.monotonic()
+        link("CLUSTER", "TRANSACTION_RO", "id", "TRY", "", "3300", "KEEP", "")  # the slot of "b"
+        scripter.send("EVAL", "while true do end", 1, "c")
+        wait_until(lambda: "BUSY" in repr(link("ECHO", "")), "the script")
+        assert "BUSY" in repr(
+            link("CLUSTER", "TRANSACTION_RO", "id", "MORE", "", "", "RELEASE", "")
+        )
+        assert link("SCRIPT", "KILL") == OK
+        assert isinstance(scripter.read(), Error)
+        assert link("CONFIG", "SET", "busy-reply-threshold", 5000) == OK
+        # The link is never silent, like that of a router with other clients.
+        wait_until(lambda: "transactions_open:0" in repr(link("INFO", "cluster")), "the release")
+        assert time.monotonic() - began < 0.9 * MAX_OPEN_MS / 1000

@@ -76,13 +76,24 @@ class TransactionPart:
     decider   a slot of the deciding shard, once the part is prepared; otherwise -1
     """
 
-    __slots__ = ("txid", "link", "since", "is_started", "time", "changes", "size", "decider")
+    __slots__ = (
+        "txid",
+        "link",
+        "since",
+        "is_started",
+        "is_released",
+        "time",
+        "changes",
+        "size",
+        "decider",
+    )
 
     def __init__(self, txid: bytes, link: int, since: int) -> None:
         self.txid = txid
         self.link = link
         self.since = since
         self.is_started = False  # a request has got past its locks
+        self.is_released = False  # its RELEASE has arrived, but may have been refused
         self.time = 0
         self.changes: list[list[bytes]] = []
         self.size = 0
@@ -285,6 +296,12 @@ class Participant:
         if outcome is not None:
             outcome.is_obsolete = True
 
+    def note_release(self, txid: bytes) -> None:
+        """Note that a RELEASE has arrived. It is sent once, so it counts even if refused."""
+        part = self.parts.get(txid)
+        if part is not None:
+            part.is_released = True
+
     def disconnect(self, link: int) -> None:
         """Note that a coordinator's connection has closed."""
         for part in [part for part in self.parts.values() if part.link == link]:
@@ -356,7 +373,11 @@ class Participant:
             if part.decider >= 0:
                 if not part.link or now - part.since >= COORDINATOR_TIMEOUT_MS:
                     questions.append((part.decider, part.txid))
-            elif now - part.since >= MAX_OPEN_MS or self._driver.is_silent(part.link):
+            elif (
+                part.is_released
+                or now - part.since >= MAX_OPEN_MS
+                or self._driver.is_silent(part.link)
+            ):
                 self._abort(part)
         excess = self.retained - MAX_RETAINED_BYTES
         obsolete: list[bytes] = []
