@@ -135,7 +135,7 @@ class RecordInserter:
         "_on_skip",
         "_keyspace",
         "_now",
-        "_keep_expired",
+        "keep_expired",
         "_replace",
         "_policy",
         "_sizes",
@@ -158,7 +158,7 @@ class RecordInserter:
         self._on_skip = on_skip
         self._keyspace = keyspace
         self._now = now
-        self._keep_expired = keep_expired
+        self.keep_expired = keep_expired
         self._replace = replace
         self._policy = policy
         # Expected number of keys by database. An entry is removed once its table has been enlarged.
@@ -174,7 +174,7 @@ class RecordInserter:
         if db >= len(databases):
             return at
         self._reserve(db)
-        min_deadline = 0 if self._keep_expired else self._now
+        min_deadline = 0 if self.keep_expired else self._now
         keyspace = self._keyspace
         target = databases[db]
         if keyspace.lfu or target.blocking_keys or keyspace.notify_flags & EVENT_NEW:
@@ -207,7 +207,7 @@ class RecordInserter:
                     f"{len(databases)} databases"
                 )
             deadline = record.deadline
-            if deadline is not None and deadline < self._now and not self._keep_expired:
+            if deadline is not None and deadline < self._now and not self.keep_expired:
                 self.expired += 1
                 if self._on_skip is not None:
                     self._on_skip(record.db, record.key)

@@ -67,6 +67,9 @@ class Loading(Component):
         # Called with the auxiliary fields of the snapshot loaded at start, before any key is
         # inserted.
         self.on_header: list[Callable[[dict[bytes, bytes]], None]] = []
+        # Called with the auxiliary fields of any snapshot. If one returns True, its expired keys
+        # are loaded, too, and expire afterwards.
+        self.expired_key_checks: list[Callable[[dict[bytes, bytes]], bool]] = []
         # Keys of the last snapshot that were skipped as expired, and that were inserted.
         self.expired = 0
         self.loaded = 0
@@ -258,12 +261,16 @@ class Loading(Component):
         """
         records = reader.feed(data)
         if not inserter.header_read and (records or reader.finished):
-            inserter.header_read = True
-            self.log_aux_fields(reader)
+            self._take_header(reader, inserter)
             for notify in on_header:
                 notify(reader.aux)
         reader.bulk_load = inserter.bulk_load if inserter.header_read else None
         return records
+
+    def _take_header(self, reader: RdbReader, inserter: RecordInserter) -> None:
+        inserter.header_read = True
+        inserter.keep_expired |= any(check(reader.aux) for check in self.expired_key_checks)
+        self.log_aux_fields(reader)
 
     def log_aux_fields(self, reader: RdbReader) -> None:
         """Log which server wrote the file, and when."""
@@ -352,7 +359,7 @@ class Loading(Component):
             raise ReplyError(RELOAD_FAILED) from None
         if b"noflush" not in options:
             keyspace.flush(keyspace.databases)
-        self.log_aux_fields(reader)
+        self._take_header(reader, inserter)
         inserter.insert(records)
         self.finish_file(reader, inserter)
         keyspace.report_loaded()

@@ -11,7 +11,7 @@ import pytest
 from sentrio.cluster.machine.transactions.participant import MAX_OPEN_MS
 from sentrio.testing import Cluster, ServerProcess, wait_until
 from tests.clusters import OURS, make_cluster
-from tests.wire import OK, Client, Error, Reply
+from tests.wire import NULL_BULK, OK, Client, Error, Reply, encode
 
 # The keys "b" and "c" are at the first master, and "a" is at the second.
 
@@ -172,3 +172,33 @@ def test_a_release_that_is_refused_still_frees_the_locks(cluster: Cluster) -> No
         # The link is never silent, like that of a router with other clients.
         wait_until(lambda: "transactions_open:0" in repr(link("INFO", "cluster")), "the release")
         assert time.monotonic() - began < 0.9 * MAX_OPEN_MS / 1000
+
+
+@pytest.mark.parametrize("is_restart", [False, True])
+def test_a_snapshot_keeps_the_expired_keys_of_a_prepared_part(
+    cluster: Cluster, client: Client, is_restart: bool
+) -> None:
+    """Otherwise the increment would make a new key, which never expires."""
+    prepared, decider = cluster.nodes
+    txid = f"expiry{is_restart}"
+    head: list[Any] = ["CLUSTER", "TRANSACTION", txid, "TRY", ""]
+    # Slot 3300 is that of "b". The decision comes first, which the part cannot tell.
+    decider.call(*head, "15495", "COMMIT", "15495 3300")
+    prepare = [*head, "3300", "PREPARE", "15495", "AS", 2, 0, 2, "DEFER", 2, "INCR", "b"]
+    with Client(prepared) as link:
+        # In one batch, so that the part is saved before it asks the decider.
+        requests: list[list[Any]] = [
+            ["SET", "b", 5, "PX", 300],
+            prepare,
+            ["DEBUG", "SLEEP", "0.31"],
+        ]
+        requests.append(["SHUTDOWN", "SAVE"] if is_restart else ["DEBUG", "RELOAD"])
+        link.send_raw(b"".join(map(encode, requests)))
+        assert link.read() == OK
+        assert "DONE" in repr(link.read())
+    if is_restart:
+        wait_until(lambda: not prepared.is_running, "the shutdown")
+        prepared.start()
+    wait_until(lambda: prepared.info()["cluster_transactions_prepared"] == "0", "the commit")
+    assert prepared.info()["cluster_transactions_outcomes"] != "0"
+    assert client("GET", "b") == NULL_BULK

@@ -65,6 +65,7 @@ class ShardTransactions(Component):
         self._asked: set[ClusterNode] = set()  # nodes whose answers are outstanding
         self._last_warning = ""
         engine.keyspace.logged_states[LOG_NAME] = self
+        node.loading.expired_key_checks.append(self._needs_expired_keys)
         cluster.on_slots_moved.append(lambda _: self.participant.note_new_slots())
         node.replication.role.on_change.append(self._follow_role)
         server.loaded_hooks.append(self._begin)
@@ -262,6 +263,10 @@ class ShardTransactions(Component):
         return self._node.scripts.find_source(argv[1], command.name.startswith(b"evalsha"))
 
     # The logged state. A master that reloads its data (DEBUG RELOAD) keeps it.
+
+    def _needs_expired_keys(self, aux: dict[bytes, bytes]) -> bool:
+        """Return whether keys of a snapshot may be locked. Those expire only after the commit."""
+        return LOG_NAME in aux or bool(self.participant.parts)
 
     def dump(self) -> bytes:
         return self.participant.dump()
