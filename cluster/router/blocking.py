@@ -19,12 +19,14 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.router.cross_slot.elements import LIST_MOVES
+from sentrio.cluster.machine.transactions.steps import Execution, Plan, reply_with
+from sentrio.cluster.router.cross_slot.elements import LIST_MOVES, find_ready
+from sentrio.cluster.router.cross_slot.planner import lock_keys
 from sentrio.cluster.router.dispatcher import SKIPPED, UNBOUND
 from sentrio.cluster.router.encoded import NULLS, read_items, read_number, read_text
 from sentrio.cluster.router.guard import MULTI_SLOT, NO_SLOT, Client, RouterGuard
 from sentrio.cluster.router.merging import merge_logical_and
-from sentrio.cluster.router.upstream import Callback, Identity, Pool, RequestGroup
+from sentrio.cluster.router.upstream import NOT_EXECUTED, Callback, Identity, Pool, RequestGroup
 from sentrio.node.engine.arguments import timeout_ms
 from sentrio.node.engine.command import BLOCKING, WRITE, Command
 from sentrio.node.engine.cursor import ArgumentCursor
@@ -389,22 +391,34 @@ class _CrossSlotWait(_BlockedTask):
         self._cross_slot = cross_slot
         self._timeout = timeout
         self._changed = trio.Event()
-        self._job: Job | None = None
+        self._job: Job | None = None  # the last try
+        self._job_ended = trio.Event()
+        self._job_reply = b""
 
     def cancel(self, wait: Wait) -> None:
         super().cancel(wait)
         if self._job is not None:
-            self._job.is_cancelled = True
+            self._job.cancel()
 
     async def _execute(self) -> None:
-        """Try, and wait for a change, until there is a reply."""
-        command = self._wait.command
+        """Reply in time, even if a shard has no master, unless it may have taken an element."""
         deadline = trio.current_time() + (self._timeout or 1e9)
+        reply = b""
+        with trio.move_on_at(deadline + GRACE_MS / 1000) as grace:
+            reply = await self._repeat(deadline)
+        if grace.cancelled_caught and self._job is not None and not self._job.cancel():
+            await self._job_ended.wait()
+            if not self._job_reply.startswith((*NOT_EXECUTED, *NULLS)):
+                reply = self._job_reply
+        self._finish(reply or encode(NULL_ARRAY, self._client.session.protocol))
+
+    async def _repeat(self, deadline: float) -> bytes:
+        """Try, and wait for a change, until there is a reply. Return b"" after the deadline."""
+        command = self._wait.command
         argv = await self._resolve_ids(command, list(self._wait.argv))
-        reply = await self._try(command, argv)
+        reply = await self._try(self._cross_slot.bind(command, argv))
         if reply not in NULLS:
-            self._finish(reply)
-            return
+            return reply
         identity = self._client.identity
         observer = self._dispatcher.open_pool(
             Identity(identity.user, identity.password, 3, identity.db),
@@ -418,16 +432,15 @@ class _CrossSlotWait(_BlockedTask):
             while trio.current_time() < deadline:
                 self._changed = trio.Event()
                 is_observed = is_observed and await self._observe(observer, command, argv)
-                reply = await self._try(command, argv)
+                reply = await self._try(partial(self._plan_if_ready, command, argv))
                 if reply not in NULLS:
-                    self._finish(reply)
-                    return
+                    return reply
                 until = deadline if is_observed else trio.current_time() + KEY_POLL_INTERVAL_SECONDS
                 if command.name == b"xreadgroup":  # changes of groups are not tracked
                     until = min(until, trio.current_time() + GROUP_POLL_INTERVAL_SECONDS)
                 with trio.move_on_at(min(until, deadline)):
                     await self._changed.wait()
-            self._finish(encode(NULL_ARRAY, self._client.session.protocol))
+            return b""
         finally:
             self._dispatcher.close_pool(observer)
 
@@ -450,22 +463,26 @@ class _CrossSlotWait(_BlockedTask):
                 return False
         return True
 
-    async def _try(self, command: Command, argv: list[bytes]) -> bytes:
+    def _plan_if_ready(self, command: Command, argv: list[bytes], execution: Execution) -> Plan:
+        positions = lock_keys(execution, command, argv)
+        if (yield from find_ready(execution, command, argv, positions)):
+            return (yield from self._cross_slot.planner.plan(execution, command, argv))
+        return reply_with(encode(NULL_ARRAY, 2))
+
+    async def _try(self, make_plan: Callable[[Execution], Plan]) -> bytes:
         """Execute the command as if it were in a transaction, where it does not block."""
         await trio.lowlevel.checkpoint_if_cancelled()  # nothing is taken for a client that has left
         cross_slot = self._cross_slot
-        ended = trio.Event()
-        replies: list[bytes] = []
-
-        def take(wire: bytes) -> None:
-            replies.append(wire)
-            ended.set()
-
-        make_plan, refusal = cross_slot.bind(command, argv), cross_slot.find_refusal(command)
-        self._job = cross_slot.coordination.submit(self._client, make_plan, refusal, take)
+        self._job_ended = trio.Event()
+        refusal = cross_slot.find_refusal(self._wait.command)
+        self._job = cross_slot.coordination.submit(self._client, make_plan, refusal, self._end_job)
         self._dispatcher.flush()
-        await ended.wait()
-        return replies[0]
+        await self._job_ended.wait()
+        return self._job_reply
+
+    def _end_job(self, wire: bytes) -> None:
+        self._job_reply = wire
+        self._job_ended.set()
 
 
 def _make_last_entry_request(key: bytes) -> list[bytes]:

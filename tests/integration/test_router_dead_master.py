@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import ExitStack
 from typing import NamedTuple
 
 import pytest
@@ -75,6 +76,16 @@ def test_wait_counts_no_replicas_for_it(client: Client) -> None:
     assert client("SET", "a", 1) == OK
     assert client("WAIT", 0, 0) == client("WAIT", 1, 10) == 0
     assert client("WAITAOF", 0, 1, 10) == [0, 0]
+
+
+def test_blocked_commands_end_at_their_timeouts(scene: Scene) -> None:
+    requests = ("BLPOP a b 0.01", "BLMOVE a b LEFT LEFT 0.01", "XREAD BLOCK 10 STREAMS a b $ $")
+    with ExitStack() as stack:
+        clients = [stack.enter_context(Client(scene.router, 3)) for _ in requests]
+        for each, request in zip(clients, requests, strict=True):
+            each.send(*request.split())
+        assert [each.read() for each in clients] == [NULL] * 3
+    scene.cluster.wait_until(lambda: scene.router.info()["router_transactions"] == "0")
 
 
 def test_listeners_to_all_masters_begin_without_it(scene: Scene, client: Client) -> None:

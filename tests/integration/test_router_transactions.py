@@ -202,3 +202,35 @@ def test_a_snapshot_keeps_the_expired_keys_of_a_prepared_part(
     wait_until(lambda: prepared.info()["cluster_transactions_prepared"] == "0", "the commit")
     assert prepared.info()["cluster_transactions_outcomes"] != "0"
     assert client("GET", "b") == NULL_BULK
+
+
+@pytest.mark.parametrize(
+    ("blocking", "write"),
+    [
+        ("BLPOP b a 0", "RPUSH b x"),
+        ("BZMPOP 0 2 b a MIN", "ZADD b 1 x"),
+        ("BLMOVE a b LEFT LEFT 0", "DEL a; RPUSH a x"),
+        ("XREAD BLOCK 0 STREAMS b a 0 0", "DEL a; XADD b 1 f x"),
+    ],
+)
+def test_a_blocked_command_ignores_a_key_of_another_type(
+    cluster: Cluster, client: Client, node: ServerProcess, blocking: str, write: str
+) -> None:
+    with Client(node) as blocked, Client(node) as writer:
+        blocked.send(*blocking.split())
+        wait_until(lambda: node.info("clients")["blocked_clients"] == "1", "the wait")
+        run_pipeline(writer, *(each.split() for each in f"SET a text; {write}".split(";")))
+        expected = blocked.read()
+
+    def is_waiting() -> bool:
+        is_tracked = cluster[1].info()["tracking_total_keys"] != "0"
+        return is_tracked and cluster.router.info()["router_transactions"] == "0"
+
+    with Client(cluster.router) as blocked:
+        blocked.send(*blocking.split())
+        wait_until(is_waiting, "the wait")
+        assert client("SET", "a", "text") == OK
+        wait_until(is_waiting, "the next wait")
+        for request in write.split(";"):
+            client(*request.split())
+        assert blocked.read() == expected

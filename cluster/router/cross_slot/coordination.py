@@ -42,7 +42,7 @@ from sentrio.cluster.machine.transactions.steps import (
 )
 from sentrio.cluster.router.cross_slot.splitting import SplitExecution
 from sentrio.cluster.router.dispatcher import DROPPED, RETRY_DELAY_NS, UNBOUND
-from sentrio.cluster.router.encoded import read_items
+from sentrio.cluster.router.encoded import NULLS, read_items
 from sentrio.cluster.router.upstream import (
     DISCARDED,
     Identity,
@@ -220,7 +220,7 @@ class Coordination:
 
 
 class Job:
-    """One request of a client, with its attempts. Set ``is_cancelled`` to prevent its commit."""
+    """One request of a client, with its attempts."""
 
     def __init__(
         self,
@@ -247,6 +247,7 @@ class Job:
         client.caching_request = []
         self._pool = client.pool  # for direct messages, even if the client disconnects
         self._pool.ref_count += 1
+        self._writes: list[Request] = []  # those of the attempt that may have changed something
         self._reply = INTERNAL_ERROR
         self._rounds = self._run()
 
@@ -267,6 +268,18 @@ class Job:
             for message in messages:
                 self._send(message)
             self.missing -= 1
+
+    def cancel(self) -> bool:
+        """Prevent the first write. Return True if there is none. Otherwise the reply will tell."""
+        self.is_cancelled = True
+        if len(self._writes) == 1:
+            self._writes[0].pinned = True  # so that it is not sent again
+        return not self._writes
+
+    def note_null(self, request: Request) -> None:
+        """Note that a request has replied null, as a pop does that has changed nothing."""
+        if request in self._writes:
+            self._writes.remove(request)
 
     def admit(self, size: int) -> bool:
         """Return whether a node's reply of ``size`` bytes is within the client's limit."""
@@ -319,6 +332,7 @@ class Job:
                 continue
             if not isinstance(failure, AttemptFailed):
                 raise failure
+            self._writes = []
             coordination.retries += 1
             conflicts += failure.is_conflict
             if not failure.is_conflict or conflicts > MAX_IMMEDIATE_RETRIES:
@@ -379,10 +393,13 @@ class Job:
         delivery = _Delivery(self, message)
         if message.delivery == PINNED:
             coordination.post(message.node, message.argv, delivery)
+        elif self.is_cancelled and not self._writes and message.delivery in (COMMITTING, DIRECT):
+            delivery.finish(DROPPED)
         elif message.delivery == COMMITTING:
             request = dispatcher.make(message.argv, message.slot, False)
             request.receiver = delivery
             self._client.has_transacted = True
+            self._writes.append(request)
             dispatcher.send(coordination.pool, request)
         elif message.delivery == YIELD:
             coordination.start(partial(_continue_later, delivery))
@@ -396,6 +413,8 @@ class Job:
             message.argv, message.slot, message.delivery != DIRECT, self._client
         )
         request.receiver = delivery
+        if message.delivery == DIRECT:
+            self._writes.append(request)
         pool: Pool = self._pool
         context = message.context
         if message.delivery == WATCH_CHECK:
@@ -432,6 +451,8 @@ class _Delivery(Receiver):
             wire = UNBOUND
         if self.is_wrapped and wire[0] != ERROR:
             wire = read_items(wire)[0]
+            if wire in NULLS:
+                self.job.note_null(request)
         if message.delivery == PINNED and message.argv[3] == WAIT and wire.startswith(QUEUED, 4):
             coordination.enqueue(self)
         else:

@@ -6,13 +6,13 @@ reads and single-key writes, which take as long as the command does on one serve
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from functools import partial
 from typing import Final
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.transactions.messages import CHECK, READ, WRITE
-from sentrio.cluster.machine.transactions.steps import Execution, Plan, Step, reply_with
+from sentrio.cluster.machine.transactions.steps import Execution, Plan, Round, Step, reply_with
 from sentrio.cluster.router.cross_slot.keys import find_error, merge_replies
 from sentrio.cluster.router.encoded import NULLS, read_items, read_number, read_text, write_items
 from sentrio.node.engine.command import Command
@@ -128,6 +128,25 @@ def plan_set_move(
         execution.defer(_write(execution, b"SREM", source, member), False)
         execution.defer(_write(execution, b"SADD", target, member), False)
     return reply_with(is_member.reply)
+
+
+def find_ready(
+    execution: Execution, command: Command, argv: list[bytes], positions: list[int]
+) -> Generator[Round, None, bool]:
+    """Return whether one server would run a blocked command again. Its keys must be locked.
+
+    It does for a key with elements of the awaited type, and ignores keys of other types.
+    """
+    if command.name == b"xreadgroup":
+        return True  # it fails when a stream is replaced
+    tests: list[Step] = []
+    for at in positions[:1] if command.name in LIST_MOVES else positions:
+        words = [b"ZCARD" if command.name.startswith(b"bz") else b"LLEN", argv[at]]
+        if command.name == b"xread":
+            words = [b"XREAD", b"COUNT", b"1", b"STREAMS", argv[at], argv[at + len(positions)]]
+        tests.append(execution.make(READ, words, key_slot(argv[at]), False))
+    yield from execution.run(tests)
+    return any(not test.reply.startswith((b"-WRONGTYPE ", b":0\r\n", *NULLS)) for test in tests)
 
 
 def has_total_limit(command: Command, argv: list[bytes], positions: list[int]) -> bool:
