@@ -69,6 +69,15 @@ def test_steps_follow_the_nodes_restrictions(admin: Client) -> None:
         admin("CLUSTER", "TRANSACTION", "id", "MORE", "", "", "RELEASE", "")
 
 
+def test_a_disabled_command_aborts_a_transaction(cluster: Cluster) -> None:
+    with Client(cluster.router) as client:
+        assert client("AUTH", "second") == OK
+        for request in ("MULTI", "MSET a 1 b 1", "DEBUG HELP"):
+            client(*request.split())
+        assert get_error(client("EXEC")).startswith(b"EXECABORT")
+        assert client("DBSIZE") == 0
+
+
 def test_who_may_use_the_routers_commands(cluster: Cluster, admin: Client) -> None:
     requests = (
         ("CLUSTER", "TRANSACTION", "id", "TRY", "", "", "RELEASE", ""),

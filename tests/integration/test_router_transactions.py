@@ -234,3 +234,17 @@ def test_a_blocked_command_ignores_a_key_of_another_type(
         for request in write.split(";"):
             client(*request.split())
         assert blocked.read() == expected
+
+
+@pytest.mark.parametrize("denied", ["CONFIG SET hz 11", "ACL SETUSER other", "SCRIPT LOAD return"])
+def test_a_denied_setting_aborts_the_transaction(
+    cluster: Cluster, client: Client, denied: str
+) -> None:
+    rules = ("reset", "on", ">pass", "~*", "+@all", "-config", "-acl", "-script")
+    assert client("ACL", "SETUSER", "plain", *rules) == OK
+    with Client(cluster.router) as app:
+        assert app("AUTH", "plain", "pass") == OK
+        reply = run_pipeline(app, ["MULTI"], ["MSET", "a", 1, "b", 1], denied.split(), ["EXEC"])[-1]
+    assert isinstance(reply, Error)
+    assert reply.text.startswith(b"EXECABORT Transaction discarded because of: NOPERM")
+    assert client("DBSIZE") == 0

@@ -188,6 +188,11 @@ class Workspace:
             raise _refuse(b"ERR '%b' cannot be a step of a transaction" % command.name)
         if not command.accepts(len(argv)):
             raise _refuse(wrong_arity(command).text)
+        if command.flags & commands.PROTECTED:
+            for guard in engine.guards.protective:
+                refusal = guard(session, command, argv)
+                if type(refusal) is Error:
+                    raise _refuse(refusal.text)
         if session.gate:
             denial = engine.users.check(session, command, argv, b"toplevel")
             if denial is not None:

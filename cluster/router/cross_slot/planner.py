@@ -120,6 +120,11 @@ class Planner:
             execution.read_keys += [argv[at] for at in positions]
         if command.name in SCANS:
             return self._scan(execution, command, argv)
+        if is_setting(command) and execution.is_atomic:
+            # It runs after the commit, when a denial could no longer abort the transaction.
+            slot = execution.find_any_slot()
+            execution.lock(slot, False)
+            yield from execution.run([execution.make(CHECK, argv, slot)])
         if not positions:
             return self._plan_keyless(execution, command, argv)
         patterns = keys.find_sort_patterns(command, argv)
