@@ -15,7 +15,7 @@ from typing import Final
 
 from sentrio.cluster.mode.sharing.scope import CONFIRMED, runs_at_one_node
 from sentrio.cluster.router import reports
-from sentrio.cluster.router.dispatcher import SKIPPED, UNCERTAIN
+from sentrio.cluster.router.dispatcher import SKIPPED, UNBOUND, UNCERTAIN
 from sentrio.cluster.router.guard import NO_SLOT, Client, RouterGuard
 from sentrio.cluster.router.info import merge_info
 from sentrio.cluster.router.merging import (
@@ -50,6 +50,8 @@ ALL_SHARDS: Final = "request_policy:all_shards"
 URGENT: Final = frozenset((b"script|kill", b"function|kill", b"function|stats"))
 # Commands for all masters that are not about their data, so that failed ones can be left out.
 BEST_EFFORT: Final = frozenset((b"info", b"pubsub", b"script"))
+# Commands that also need the keys of a master that owns no slot yet.
+KEY_REPORTS: Final = frozenset((b"dbsize", b"info", b"keys", b"randomkey"))
 # Settings of each node, although the tips do not say so.
 NODE_SETTINGS: Final = frozenset((b"acl|load", b"config|resetstat", b"config|rewrite"))
 # Reports about the clients' requests. Those of replicas would repeat their masters' writes.
@@ -167,6 +169,8 @@ class Broadcasting:
 
         tips = command.spec.tips
         slotless_nodes = dispatcher.slotless_nodes if _concerns_all_nodes(command, argv) else []
+        if command.name in KEY_REPORTS:
+            slotless_nodes = dispatcher.list_importers()
         if runs_at_one_node(command, argv) and any(self._is_ours(slot) for slot, _ in parts):
             slotless_nodes = [node for node in slotless_nodes if not node.is_sentrio]
         collector = ReplyCollector(client, len(parts) + len(slotless_nodes), merge, end)
@@ -208,9 +212,11 @@ class Broadcasting:
         """Pass on the reply of a node without slots, or skip the node if it is down.
 
         Its other errors matter only for commands that change settings, because a node that has just
-        joined may not know the user yet.
+        joined may not know the user yet. One whose keys are needed is never skipped.
         """
-        if wire.startswith((*NOT_EXECUTED, UNCERTAIN)):
+        if command.name in KEY_REPORTS and not _is_best_effort(command):
+            wire = UNBOUND if wire.startswith((*NOT_EXECUTED, UNCERTAIN)) else wire
+        elif wire.startswith((*NOT_EXECUTED, UNCERTAIN)):
             self._warn(command, target)
             wire = SKIPPED
         elif wire[0] == ERROR and not _changes_settings(command):
@@ -249,7 +255,7 @@ class Broadcasting:
         """Return the function that merges the masters' replies to a broadcast."""
         masters = [target for _, target in self._dispatcher.masters() if not target.is_failed]
         if command.name == b"info":
-            hosts = [target.host for target in masters]
+            hosts = [target.host for target in masters + self._dispatcher.list_importers()]
             return partial(merge_info, self._dispatcher.engine, argv, hosts)
         if command.name in TEXT_REPORTS:
             return partial(reports.merge_texts, list(map(str, masters)))

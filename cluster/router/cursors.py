@@ -6,7 +6,8 @@ identifies the issuing process, and restarts the scan if another process answers
 be returned twice, which SCAN permits.
 
 SCAN visits the masters in turn. Its tag also encodes the current master and the slot layout,
-because keys may move to a master that has already been scanned.
+because keys may move to a master that has already been scanned. Masters that import their first
+slot come last.
 
 Cursors are stateless, so they are valid at every router of the cluster.
 """
@@ -38,7 +39,7 @@ DEFAULT_COUNT: Final = 10
 
 
 class ScanStep:
-    """One request of a scan. ``argv`` is what the owner of ``slot`` gets."""
+    """One request of a scan. ``argv`` is what the ``importer`` gets, or else ``slot``'s owner."""
 
     def __init__(self, dispatcher: Dispatcher, command: Command, argv: list[bytes]) -> None:
         self._dispatcher = dispatcher
@@ -48,6 +49,8 @@ class ScanStep:
             self._slots = [key_slot(argv[1])]
         else:
             self._slots = [slot for slot, _ in dispatcher.masters()] or [0]
+        importers = [] if self._is_keyed else dispatcher.list_importers()
+        self._count = len(self._slots) + len(importers)
         self._layout = self._find_layout()
         self._run_id = ""  # of the process that has answered
         self._position = self._tag = self._master_index = 0
@@ -63,8 +66,10 @@ class ScanStep:
         else:
             self.argv = [*argv[:at], b"%d" % self._position, *argv[at + 1 :]]
         if self._tag:
-            self._master_index = (self._tag - 1) % len(self._slots)
-        self.slot = self._slots[self._master_index]
+            self._master_index = (self._tag - 1) % self._count
+        beyond = self._master_index - len(self._slots)
+        self.importer = importers[beyond] if beyond >= 0 else None
+        self.slot = self._slots[self._master_index if beyond < 0 else 0]
 
     def _find_layout(self) -> int:
         return 0 if self._is_keyed else self._dispatcher.find_layout()
@@ -72,7 +77,7 @@ class ScanStep:
     def _make_tag(self, master_index: int, position: int) -> int:
         """Return the tag for a position in the answering process. Position 0 is valid in any."""
         run_id = self._run_id if position else ""
-        count = len(self._slots)
+        count = self._count
         return (
             1
             + master_index
@@ -91,7 +96,7 @@ class ScanStep:
             return self._write(0, 0, b"*0\r\n")
         if not position:
             master_index += 1
-            if master_index == len(self._slots):
+            if master_index == self._count:
                 self.needs_refresh = not self._is_keyed
                 return wire
             self.has_next_master = True
@@ -158,7 +163,11 @@ class Cursors:
             request.group = RequestGroup([client.caching_request, step.argv], False)
             client.caching_request = []
         request.receiver = Callback(take)
-        dispatcher.send(client.pool, request)
+        if step.importer is None:
+            dispatcher.send(client.pool, request)
+        else:
+            request.pinned = True
+            client.pool.open(step.importer).post(request)
 
 
 def _find_count(argv: list[bytes]) -> int:

@@ -18,7 +18,7 @@ from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.errors import Unreachable
 from sentrio.node.client.login import Credentials
-from sentrio.node.client.topology import View, parse_slot_map
+from sentrio.node.client.topology import NodeLine, View, parse_slot_map
 from sentrio.node.protocol.slots import SLOTS
 
 if TYPE_CHECKING:
@@ -67,6 +67,7 @@ class Discovery:
         # The IDs of the masters with slots, and of them and their replicas.
         self._masters: set[str] = set()
         self._members: set[str] = set()
+        self._lines: list[NodeLine] = []  # of the view that the slot map comes from
         self._refresh_requested = trio.Event()
         self._logged_errors: dict[UpstreamNode, str] = {}  # what was last logged about each node
         self.known = trio.Event()  # set once the cluster has answered
@@ -122,6 +123,9 @@ class Discovery:
                 self._refresh_requested = trio.Event()
                 waiting = len(dispatcher.refresh_waiters)
                 await self._refresh()
+                # The refreshes that follow a failover must not wait for the former master.
+                if waiting or not burst or dispatcher.list_importers():
+                    await self._find_importers()
                 dispatcher.finish_refresh(waiting)
                 ended = trio.current_time()
                 with trio.move_on_after(REFRESH_INTERVAL_SECONDS):
@@ -177,6 +181,25 @@ class Discovery:
             self._dispatcher.refusal = NO_ACCESS if is_denied else b""
             self.refresh_soon()
 
+    async def _find_importers(self) -> None:
+        """Ask the masters without slots whether they import keys. Only they know their open slots.
+
+        The keys of others do not count: a master that has been replaced still has its shard's.
+        """
+        masters = self._dispatcher.slotless_masters
+
+        async def ask(target: UpstreamNode) -> None:
+            with contextlib.suppress(Unreachable):
+                own = (await self.find_probe(target).refresh())[0].own
+                # It is the first to know that the move has ended.
+                former = [line.epoch for line in self._lines if line.slots & own.slots]
+                masters[target] = own.epoch > max(former) if former else bool(own.importing)
+
+        if masters:
+            async with trio.open_nursery() as nursery:
+                for target in masters:
+                    nursery.start_soon(ask, target)
+
     async def _check_auth(self, probe: UpstreamProbe) -> None:
         """Find out whether the nodes require a password, unless that was done a moment ago."""
         if self._on_auth_check is not None and trio.current_time() >= self._auth_check_due:
@@ -200,7 +223,7 @@ class Discovery:
     def _apply_view(self, asked: UpstreamNode, view: View, reply: Reply) -> None:
         """Apply a node's replies to CLUSTER NODES and CLUSTER SLOTS."""
         dispatcher = self._dispatcher
-        lines = view.lines.values()
+        lines = self._lines = list(view.lines.values())
         masters = {line.id for line in lines if line.slots}
         if masters:
             self._masters = masters
@@ -222,13 +245,19 @@ class Discovery:
                     owners[first : last + 1] = [target] * (last + 1 - first)
                     if host is not None and address.node_id == host.node_id:
                         dispatcher.myself = target
-        listed = set(found.values())
+        unlisted = self._find_unlisted(asked, view, found)
+        dispatcher.slotless_masters = {
+            target: dispatcher.slotless_masters.get(target, False)
+            for target, line in sorted(unlisted.items(), key=lambda item: item[1].id)
+            if line.is_master and not line.is_failing
+        }
+        listed = {*found.values(), *dispatcher.slotless_masters}
         for target, probe in list(self._probes.items()):
             if not (target in listed or target in self._seeds or probe.is_busy):
                 self._forget(target)
         dispatcher.refusal = b""
         owning = set(owners)
-        everyone = dict.fromkeys([*found.values(), *self._find_unlisted(asked, view, found)])
+        everyone = dict.fromkeys([*found.values(), *unlisted])
         dispatcher.slotless_nodes = [target for target in everyone if target not in owning]
         dispatcher.assign(owners)
         if not self.known.is_set():
@@ -237,7 +266,7 @@ class Discovery:
 
     def _find_unlisted(
         self, asked: UpstreamNode, view: View, found: dict[str, UpstreamNode]
-    ) -> list[UpstreamNode]:
+    ) -> dict[UpstreamNode, NodeLine]:
         """Return the nodes that CLUSTER SLOTS leaves out. ``found`` has the others by ID.
 
         These are masters without slots, and replicas that have failed or have no data yet.
@@ -245,7 +274,7 @@ class Discovery:
         lines = view.lines.values()
         by_name = any(line.hostname == found[line.id].host for line in lines if line.id in found)
         listed = set(found.values())
-        unlisted: list[UpstreamNode] = []
+        unlisted: dict[UpstreamNode, NodeLine] = {}
         # Another node may have taken a failed node's address. The live node's state wins.
         for line in sorted(lines, key=lambda line: "fail" not in line.flags):
             if line.id in found or not line.is_usable:
@@ -254,5 +283,6 @@ class Discovery:
             target = self._dispatcher.find_target(host, line.port)
             if target not in listed:
                 target.is_failed = "fail" in line.flags
-                unlisted.append(target)
+                target.node_id = line.id
+                unlisted[target] = line
         return unlisted

@@ -117,6 +117,7 @@ class Dispatcher:
         "timeout_ns",
         "owners",
         "slotless_nodes",
+        "slotless_masters",
         "myself",
         "targets",
         "pools",
@@ -154,6 +155,8 @@ class Dispatcher:
         self.slotless_nodes: list[
             UpstreamNode
         ] = []  # the nodes without slots: replicas, and some masters
+        # The live masters among them, each with whether it was importing keys when last asked.
+        self.slotless_masters: dict[UpstreamNode, bool] = {}
         # The node that this router is a part of, once it is known to be a master.
         self.myself: UpstreamNode | None = None
         self.targets: dict[tuple[str, int], UpstreamNode] = {}  # by host and port
@@ -569,7 +572,9 @@ class Dispatcher:
 
     @property
     def is_topology_fresh(self) -> bool:
-        """True if the slot map was refreshed within MAX_TOPOLOGY_AGE_NS."""
+        """True if the slot map was refreshed within MAX_TOPOLOGY_AGE_NS, and tells who has keys."""
+        if self.slotless_masters:
+            return False
         return self.engine.ended_ns - self._refreshed_ns < MAX_TOPOLOGY_AGE_NS
 
     def refresh(self, callback: Callable[[], None]) -> None:
@@ -594,13 +599,23 @@ class Dispatcher:
                 found[target] = slot
         return [(slot, target) for target, slot in found.items()]
 
+    def list_importers(self) -> list[UpstreamNode]:
+        """Return the masters that have keys, but own no slot yet, in the same order at all routers.
+
+        They are in their first move key by key.
+        """
+        found = [node for node, is_importing in self.slotless_masters.items() if is_importing]
+        return [node for node in found if node not in self.owners]
+
     def find_layout(self) -> int:
         """Return a checksum of how slots are grouped by owner, ignoring the owners' identities."""
         if self._layout < 0:
             firsts: dict[UpstreamNode | None, int] = {}
             slots = [firsts.setdefault(owner, slot) for slot, owner in enumerate(self.owners)]
             self._layout = crc32(repr(slots).encode())
-        return self._layout
+        return crc32(
+            " ".join([node.node_id for node in self.list_importers()]).encode(), self._layout
+        )
 
     def disconnect(self, target: UpstreamNode) -> None:
         """End all connections to a node that does not answer."""
@@ -612,7 +627,7 @@ class Dispatcher:
 
     def close_stale(self) -> None:
         """Close connections to nodes that no longer own slots, if they are idle or silent."""
-        owners = set(self.owners)
+        owners = {*self.owners, *self.list_importers()}
         now = self.engine.ended_ns
         for pool in list(self.pools):
             for upstream in list(pool.upstreams.values()):

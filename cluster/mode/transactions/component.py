@@ -178,7 +178,8 @@ class ShardTransactions(Component):
         shrinking = cluster.migration.list_shrinking_slots()
         for slot in locks:
             if slot == WHOLE_SHARD:
-                if leaving:
+                # Coordinators know masters by their slots, and would miss the keys at a new one.
+                if leaving or any(not node.slot_count for node in state.migrating.values()):
                     return False
             elif (
                 state.owners[slot] is not state.myself

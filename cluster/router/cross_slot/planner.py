@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine.slots import key_slot
+from sentrio.cluster.machine.transactions.coordinator import AttemptFailed
 from sentrio.cluster.machine.transactions.messages import CHECK, DEFER, READ, WRITE, StepRefused
 from sentrio.cluster.machine.transactions.steps import (
     Execution,
@@ -34,6 +35,10 @@ if TYPE_CHECKING:
 FLUSHES: Final = (b"flushall", b"flushdb")
 # Commands that see all keys of a shard. BGSAVE does so at one instant for all, if these are locked.
 LISTINGS: Final = (b"dbsize", b"keys", b"randomkey", b"bgsave")
+FIRST_MOVE: Final = (
+    b"-CLUSTERDOWN The command needs all keys, but some are at a master that is importing its "
+    b"first slot. Repeat it after that move, or end the move with `sentrio cluster fix`.\r\n"
+)
 NO_MIGRATE: Final = (
     b"-CROSSSLOT MIGRATE changes another server, so it cannot be a part of a transaction over "
     b"several slots. Send it on its own, for the keys of one slot.\r\n"
@@ -118,6 +123,9 @@ class Planner:
         positions = lock_keys(execution, command, argv)
         if execution.read_keys is not None and command.flags & commands.READONLY:
             execution.read_keys += [argv[at] for at in positions]
+        if command.name == b"scan" or command.name in FLUSHES or command.name in LISTINGS:
+            if self._dispatcher.list_importers():  # steps find a master by its slots
+                raise AttemptFailed(False) if execution.is_atomic else StepRefused(FIRST_MOVE)
         if command.name in SCANS:
             return self._scan(execution, command, argv)
         if is_setting(command) and execution.is_atomic:

@@ -1,0 +1,56 @@
+"""A new master has keys during its first move key by key, although it owns no slot yet."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from sentrio.cluster.machine.slots import key_slot
+from sentrio.testing import RouterProcess
+from tests.clusters import OURS, REAL, make_cluster
+from tests.conftest import require_oracle
+from tests.wire import OK, Client, call
+
+SLOT = key_slot(b"t")
+
+
+def scan_all(client: Client) -> set[bytes]:
+    cursor, found = b"0", set()
+    while True:
+        reply: Any = client("SCAN", cursor, "COUNT", 1)
+        cursor = reply[0]
+        found.update(reply[1])
+        if cursor == b"0":
+            return found
+
+
+@pytest.mark.parametrize("kind", [OURS, REAL])
+def test_commands_for_all_keys_include_it(kind: str) -> None:
+    directives = ("--cluster-allow-replica-migration", "no")
+    with make_cluster([kind] * 2, require_oracle(), directives) as cluster:
+        source, target = cluster.form(1).nodes
+        with RouterProcess([source]) as router, Client(router) as client:
+            assert client("SET", "{t}moved", 1) == OK
+            assert client("DBSIZE") == 1
+            call(target, "CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.id)
+            call(source, "SET", "{t}left", 1)
+            call(source, "CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.id)
+            call(source, "MIGRATE", target.ip, target.port, "{t}moved", 0, 60_000)
+            assert client("DBSIZE") == 2
+            assert client("KEYS", "*") == [b"{t}left", b"{t}moved"]
+            assert scan_all(client) == {b"{t}left", b"{t}moved"}
+            assert "keys=2," in repr(client("INFO", "keyspace"))
+            call(source, "MIGRATE", target.ip, target.port, "{t}left", 0, 60_000)
+            assert client("RANDOMKEY") in (b"{t}left", b"{t}moved")
+
+            # A transaction cannot lock a master without slots, and so waits for the move.
+            if kind == OURS:  # a script in the router does not ask first who the masters are
+                lock = ("CLUSTER", "TRANSACTION_RO", "id", "TRY", "16384", "", "RELEASE", "")
+                assert source.call(*lock)[0] == "UNAVAILABLE"
+            client.send("FLUSHALL")
+            cluster.wait_until(lambda: router.info()["router_transaction_retries"] != "0")
+            for node in (target, source):
+                call(node, "CLUSTER", "SETSLOT", SLOT, "NODE", target.id)
+            assert client.read() == OK
+            assert call(target, "DBSIZE") == 0
