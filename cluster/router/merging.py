@@ -11,9 +11,12 @@ from sentrio.cluster.router.encoded import (
     NULLS,
     read_items,
     read_number,
+    read_text,
     write_items,
+    write_number,
 )
 from sentrio.cluster.router.guard import Client
+from sentrio.cluster.router.subscriptions import EVENT_CHANNELS
 from sentrio.cluster.router.upstream import (
     DISCARDED,
 )
@@ -24,6 +27,11 @@ from sentrio.node.protocol.replies import ERROR
 Merge = Callable[[list[bytes]], bytes]
 # Requests, each with the slot whose owner executes it.
 Parts = list[tuple[int, list[bytes]]]
+
+UNKNOWN_PATTERNS: Final = (
+    b"-ERR Several masters have patterns, and those of Redis and Valkey do not tell which. Send "
+    b"PUBSUB NUMPAT to each node's own port.\r\n"
+)
 
 
 class ReplyCollector:
@@ -102,6 +110,25 @@ def merge_counts(parts: list[bytes]) -> bytes:
         [merge_sum(list(column)) if at % 2 else column[0] for at, column in enumerate(columns)],
         parts[0],
     )
+
+
+def merge_subscribers(parts: list[bytes]) -> bytes:
+    """Merge PUBSUB NUMSUB. A subscriber to keyspace events is at every master, and counts once."""
+    items = read_items(merge_counts(parts))
+    counts = list(zip(*map(read_items, parts), strict=True))
+    for at in range(1, len(items), 2):
+        if read_text(items[at - 1]).startswith(EVENT_CHANNELS):
+            repeated = (len(parts) - 1) * min(map(read_number, counts[at]))
+            items[at] = write_number(read_number(items[at]) - repeated)
+    return write_items(items, parts[0])
+
+
+def merge_patterns(parts: list[bytes]) -> bytes:
+    """Merge PUBSUB NUMPAT. Our nodes list their patterns' digests, and others only count them."""
+    parts = [part for part in parts if part not in (b":0\r\n", b"*0\r\n")]
+    if all(part.startswith(b"*") for part in parts):
+        return write_number(len({item for part in parts for item in read_items(part)}))
+    return parts[0] if len(parts) == 1 else UNKNOWN_PATTERNS
 
 
 def choose_any(parts: list[bytes]) -> bytes:

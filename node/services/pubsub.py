@@ -6,6 +6,7 @@ first byte. Behaviour follows Redis's pubsub.c and notify.c.
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -13,6 +14,7 @@ from sentrio.node.engine.arguments import subcommand_error
 from sentrio.node.engine.command import Group, KeySpec
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.information import Fields, Section
+from sentrio.node.engine.proxies import ROUTER_NAME
 from sentrio.node.engine.session import GATE_REPLY, GATE_SUBSCRIBED, Session
 from sentrio.node.keyspace.database import (
     EVENT_EVICTED,
@@ -476,7 +478,12 @@ class PubSub(Component):
         summary="Returns the number of distinct subscribed patterns.",
     )
     def count_patterns(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return the number of distinct patterns, not of clients."""
+        """Return the number of distinct patterns, not of clients.
+
+        A router gets their digests instead, since other masters may have the same patterns.
+        """
+        if ctx.info.name == ROUTER_NAME:
+            return [hashlib.sha1(pattern).digest() for pattern in self.patterns]
         return len(self.patterns)
 
     @GROUP.command(

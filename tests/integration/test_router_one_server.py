@@ -304,6 +304,22 @@ def test_any_channel_includes_the_events_of_all_masters(cluster: Cluster, client
         assert client("CONFIG", "SET", "notify-keyspace-events", "") == OK
 
 
+def test_subscriptions_at_several_masters_count_once(cluster: Cluster, client: Client) -> None:
+    channel = b"__keyevent@0__:del"
+    with Client(cluster.router, 3) as routed, Client(cluster[1], 3) as direct:
+        for subscriber, pattern in ((routed, "__key*"), (direct, "news.*")):
+            subscriber("PSUBSCRIBE", pattern)
+            subscriber("SUBSCRIBE", channel)
+        wait_until(lambda: cluster[0].call("PUBSUB", "NUMPAT") == 1, "no earlier subscribers")
+        assert client("PUBSUB", "NUMPAT") == 2
+        assert client.pipeline([[b"MULTI"], [b"PUBSUB", b"NUMPAT"], [b"EXEC"]])[-1] == [2]
+        for keys in (["b"], ["a", "b"]):
+            count = client("EVAL", "return redis.call('pubsub', 'numpat')", len(keys), *keys)
+            assert count == len(keys)  # a node's script sees only that node
+        assert client("PUBSUB", "NUMSUB", channel) == [channel, 2]
+        assert direct("PUBSUB", "NUMPAT") == 2
+
+
 # MONITOR.
 
 MONITORED: list[list[Any]] = [
@@ -484,5 +500,8 @@ def test_with_nodes_of_redis() -> None:
             assert isinstance(text, Verbatim)
             assert b"redis_version:7.0" in text.text
             assert isinstance(client("MEMORY", "STATS"), Map)
+            with Client(router) as subscriber:
+                subscriber("PSUBSCRIBE", "__key*")
+                assert b"own port" in get_error(client("PUBSUB", "NUMPAT"))
             assert client("CLIENT", "KILL", "ADDR", get_address(direct)) == 1
             assert direct.read_rest() == b""
