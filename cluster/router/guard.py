@@ -27,6 +27,7 @@ from sentrio.cluster.router.upstream import (
 from sentrio.node.engine.admission import NEVER_QUEUED, SUBSCRIBED_ALLOWED
 from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.command import BLOCKING, NO_MANDATORY_KEYS, PUBSUB, READONLY, Command
+from sentrio.node.engine.proxies import RESERVED_NAME, ROUTER_NAME
 from sentrio.node.engine.session import GATE_MULTI, GATE_NO_TOUCH, GATE_SUBSCRIBED, Session
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
 from sentrio.node.protocol.slots import SLOTS
@@ -64,6 +65,14 @@ UNSHAREABLE: Final = frozenset(
         *(b"cluster|set-config-epoch", b"cluster|syncslots", b"cluster|completions"),
         *(b"cluster|transaction", b"cluster|transaction_ro", b"cluster|transaction_forget"),
         *(b"cluster|transaction_status", b"cluster|router_announce"),
+    )
+)
+
+# All that routers send each other. Their connections are not listed, so they may do nothing else.
+PEER_COMMANDS: Final = frozenset(
+    (
+        *(b"client|kill", b"client|list", b"client|pause", b"client|unblock", b"client|unpause"),
+        *(b"hello", b"monitor", b"reset"),
     )
 )
 
@@ -297,6 +306,9 @@ class RouterGuard:
         if session.out_size >= MAX_UNREAD_BYTES:
             return self._wait_drained(client, command, argv)
         if not client.pool_is_current:
+            is_peer = session.is_proxy and session.info.name == ROUTER_NAME
+            if is_peer and command.name not in PEER_COMMANDS:
+                return Error(RESERVED_NAME)
             refusal = (
                 None
                 if client.is_admitted
@@ -313,7 +325,7 @@ class RouterGuard:
             if pool is not client.pool and client.count:
                 return self.wait_for_replies(client, command, argv)
             client.pool = pool
-            client.pool_is_current = client.is_admitted and not client.caching_request
+            client.pool_is_current = client.is_admitted and not (client.caching_request or is_peer)
         if kind == LOCAL_KIND:
             return self._parts.logins.check_permission(client, command, argv)
         if self._must_follow(client, command, argv):

@@ -37,6 +37,10 @@ ROUTER_NAME: Final = b"sentrio-router"  # of all connections that a router opens
 # The names that a sentinel gives to its two connections to a server (``setClientName`` in Redis's
 # sentinel.c).
 SENTINEL_NAME: Final = re.compile(rb"sentinel-[0-9a-f]{8}-(?:cmd|pubsub)")
+RESERVED_NAME: Final = (
+    b"ERR This client name is reserved for the connections of routers and sentinels, which CLIENT "
+    b"LIST leaves out. Connect with another name."
+)
 
 
 def is_internal_name(name: bytes) -> bool:

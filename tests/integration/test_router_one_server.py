@@ -270,6 +270,20 @@ def test_clients_of_all_routers_and_nodes(
         assert [app.read_rest() for app in apps] == [b""] * 4
 
 
+@pytest.mark.parametrize("is_node", [False, True])
+def test_no_application_hides_behind_a_name(cluster: Cluster, port: int, is_node: bool) -> None:
+    with Client(port if is_node else cluster.router) as app:
+        for name in ("sentrio-router", "sentinel-0123abcd-cmd"):
+            assert b"another name" in get_error(app("CLIENT", "SETNAME", name))
+            assert b"another name" in get_error(app("HELLO", 2, "SETNAME", name))
+        assert get_address(app) in cluster.router.call("CLIENT", "LIST")
+        assert isinstance(app("HELLO", 2, "SETNAME", "sentrio-router", "PROXY"), list)
+        for request in ("STRLEN a", "CLIENT LIST", "STRLEN a", "MULTI"):
+            assert ("another name" in repr(app(*request.split()))) == (request != "CLIENT LIST")
+        assert app("RESET") == Simple(b"RESET")
+        assert app("STRLEN", "{a}none") == 0
+
+
 def test_a_pause_holds_writes_at_all_routers(other_router: RouterProcess, client: Client) -> None:
     with Client(other_router) as writer, Client(other_router) as reader:
         assert client("CLIENT", "PAUSE", 600_000, "WRITE") == OK

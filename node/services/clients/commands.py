@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.engine.arguments import SYNTAX_ERROR, cut_at_nul, integer, subcommand_error
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
+from sentrio.node.engine.proxies import RESERVED_NAME, is_internal_name
 from sentrio.node.engine.session import (
     GATE_NO_TOUCH,
     GATE_REPLY,
@@ -221,6 +222,8 @@ class Clients(Component):
         """Set the connection's name. An empty name removes it."""
         if not is_valid_name(argv[2]):
             raise ReplyError(b"ERR " + BAD_NAME)
+        if ctx.is_routed and is_internal_name(argv[2]):
+            raise ReplyError(RESERVED_NAME)
         set_client_name(self.hub, ctx, argv[2])
         return OK
 

@@ -12,7 +12,7 @@ from sentrio.node.engine.arguments import REDACTED, SYNTAX_ERROR, arity_error, c
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.cursor import ArgumentCursor
-from sentrio.node.engine.proxies import SENTINEL_NAME
+from sentrio.node.engine.proxies import RESERVED_NAME, ROUTER_NAME, SENTINEL_NAME, is_internal_name
 from sentrio.node.engine.session import (
     CLASS_REPLICA,
     GATE_NO_TOUCH,
@@ -266,6 +266,9 @@ class Connections(Component):
             else:
                 shown = cut_at_nul(args.previous())
                 raise ReplyError(b"ERR Syntax error in HELLO option '%b'" % shown)
+        if name is not None and ctx.is_routed and is_internal_name(name):
+            if not is_proxy or name != ROUTER_NAME or ctx.gate & GATE_SUBSCRIBED:
+                raise ReplyError(RESERVED_NAME)
         if credentials is not None:
             self.authenticate(ctx, *credentials, argv[0])
         if not ctx.authenticated and not self._users.default.is_open:
