@@ -57,22 +57,21 @@ class AuthGate:
 
     def follow_password(self, argv: list[bytes], wire: bytes) -> bytes:
         """Adopt the `requirepass` that CONFIG SET has given the nodes. Return ``wire``."""
+        values = dict(zip(map(bytes.lower, argv[2::2]), argv[3::2], strict=False))
+        if b"requirepass" in values and wire[0] != ERROR:
+            self.adopt_password(values[b"requirepass"])
+        return wire
+
+    def adopt_password(self, password: bytes) -> None:
+        """Use the nodes' new `requirepass`, unless the router logs in as another user."""
         config = self._config
-        password = dict(zip(map(bytes.lower, argv[2::2]), argv[3::2], strict=False)).get(
-            b"requirepass"
-        )
-        if (
-            password is None
-            or wire[0] == ERROR
-            or config.raw_bytes("masteruser") not in (b"", DEFAULT)
-        ):
-            return wire
+        if config.raw_bytes("masteruser") not in (b"", DEFAULT):
+            return
         own, upstream = config.text("requirepass"), config.text("masterauth")
         names = ["masterauth"] if upstream or not own else []
         if own and upstream in ("", own):  # otherwise the router has a password of its own
             names.append("requirepass")
         config.set([(name, decode(password)) for name in names])
-        return wire
 
     def admit(self, session: Session, name: bytes) -> None:
         """Mark a client as authenticated after a node has accepted its credentials."""

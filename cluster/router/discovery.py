@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -22,6 +22,7 @@ from sentrio.node.client.topology import NodeLine, View, parse_slot_map
 from sentrio.node.protocol.slots import SLOTS
 
 if TYPE_CHECKING:
+    from sentrio.cluster.router.auth_gate import AuthGate
     from sentrio.cluster.router.dispatcher import Dispatcher
     from sentrio.cluster.router.upstream import ServerInstance, UpstreamNode
     from sentrio.node.system.log import Log
@@ -38,6 +39,10 @@ AUTH_CHECK_INTERVAL_SECONDS: Final = (
     1.0  # minimum interval between checks whether the nodes require a password
 )
 
+LOGIN_REMEDY: Final = (
+    "Restart the router with the nodes' password as requirepass, or with a user that has all "
+    "rights as masteruser and masterauth."
+)
 NO_ACCESS: Final = (
     b"-ERR The nodes do not accept the router's own login, see its log. Give it their password "
     b"with requirepass, or a user with masteruser and masterauth.\r\n"
@@ -56,7 +61,7 @@ class Discovery:
         network: Connector,
         log: Log,
         seeds: Iterable[Address],
-        on_auth_check: Callable[[bool], None] | None,
+        auth_gate: AuthGate | None,
     ) -> None:
         self._dispatcher = dispatcher
         self._network = network
@@ -71,8 +76,7 @@ class Discovery:
         self._refresh_requested = trio.Event()
         self._logged_errors: dict[UpstreamNode, str] = {}  # what was last logged about each node
         self.known = trio.Event()  # set once the cluster has answered
-        # Called with whether the nodes require a password. None: they are not asked.
-        self._on_auth_check = on_auth_check
+        self._auth_gate = auth_gate  # None at a node, which knows its password
         self._auth_check_due = -math.inf
 
     def refresh_soon(self) -> None:
@@ -201,18 +205,43 @@ class Discovery:
                     nursery.start_soon(ask, target)
 
     async def _check_auth(self, probe: UpstreamProbe) -> None:
-        """Find out whether the nodes require a password, unless that was done a moment ago."""
-        if self._on_auth_check is not None and trio.current_time() >= self._auth_check_due:
-            self._auth_check_due = trio.current_time() + AUTH_CHECK_INTERVAL_SECONDS
+        """Follow changes of the nodes' password, unless that was done a moment ago."""
+        gate = self._auth_gate
+        if gate is None or trio.current_time() < self._auth_check_due:
+            return
+        self._auth_check_due = trio.current_time() + AUTH_CHECK_INTERVAL_SECONDS
+        credentials = self._credentials
+        is_default = credentials.user == "default"
+        with contextlib.suppress(Unreachable):
+            is_required, is_wrong = await probe.try_password(
+                credentials.password if is_default else ""
+            )
+            gate.set_password_required(is_required)
+            if is_default and is_wrong and (password := await probe.fetch_shared_password()):
+                if await self._is_accepted(password) and self._credentials is credentials:
+                    self._log.notice("Adopting the requirepass that was set through another router")
+                    gate.adopt_password(password)
+
+    async def _is_accepted(self, password: bytes) -> bool:
+        """Return whether no master refuses a password. One may have got it at its own port."""
+        for _, master in self._dispatcher.masters():
             with contextlib.suppress(Unreachable):
-                self._on_auth_check(await probe.requires_password())
+                if (
+                    not master.is_failed
+                    and (await self.find_probe(master).try_password(password))[1]
+                ):
+                    return False
+        return True
 
     def _log_error(self, target: UpstreamNode, error: Unreachable) -> None:
         """Log an error once. After startup, a node that is merely down is not logged."""
         if not self.known.is_set() or isinstance(error, LoginDenied | ForeignNode):
             if self._logged_errors.get(target) != str(error):
                 self._logged_errors[target] = str(error)
-                self._log.warning(f"Cannot ask the cluster: {error}")
+                text = str(error)
+                if isinstance(error, LoginDenied):
+                    text = f"{text.rstrip('.')}. {LOGIN_REMEDY}"
+                self._log.warning(f"Cannot ask the cluster: {text}")
 
     def _forget(self, target: UpstreamNode) -> None:
         probe = self._probes.pop(target)

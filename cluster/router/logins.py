@@ -10,6 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.router.broadcasting import URGENT
+from sentrio.cluster.router.discovery import NO_ACCESS
 from sentrio.cluster.router.guard import NO_SLOT, NO_TOUCH, Client, RouterGuard
 from sentrio.cluster.router.upstream import ABORTED, Callback, Identity, Pool, RequestGroup
 from sentrio.node.acl.users import DEFAULT
@@ -132,6 +133,7 @@ class Logins:
         assert self._auth_gate is not None
         login = self._auth_gate.translate(user, password)
         if login is None:
+            self._dispatcher.refresh_soon()  # the nodes may have a new password
             return Error(WRONG_PASSWORD)
         user, password = login
         identity = Identity(user, password, session.protocol, session.db.index)
@@ -157,6 +159,8 @@ class Logins:
         """Switch the client to the identity of ``pool``, or reply with the node's error."""
         session = client.session
         count = len(session.engine.keyspace.databases)
+        if wire.startswith((b"-WRONGPASS", NO_ACCESS)):
+            self._dispatcher.refresh_soon()  # the nodes may have a new password
         if wire[0] != ERROR and pool.identity.db >= count:
             wire = encode_error(
                 b"ERR DB index is out of range: the router has %d databases. Start it with as many "

@@ -89,17 +89,37 @@ class UpstreamProbe:
         async with self._lock:
             return (await self._ask([request]))[0]
 
-    async def requires_password(self) -> bool:
-        """Return whether a new client of the node needs a password. Raises Unreachable."""
+    async def try_password(self, password: str | bytes) -> tuple[bool, bool]:
+        """Return whether a new client needs a password, and whether this one is refused.
+
+        An empty one is not sent. Raises Unreachable.
+        """
         connection = AsyncConnection(
             self._network, self._address, Credentials(), REPLY_TIMEOUT_SECONDS
         )
         try:
             # Every user may send these. RESET ends a login by the router's certificate.
             _, reply = await connection.pipeline([["RESET"], ["HELLO"]])
+            is_required = isinstance(reply, ErrorReply) and reply.code == "NOAUTH"
+            if is_required and password:
+                (reply,) = await connection.pipeline([["AUTH", password]])
         finally:
             connection.close()
-        return isinstance(reply, ErrorReply) and reply.code == "NOAUTH"
+        return is_required, is_required and isinstance(reply, ErrorReply)
+
+    async def fetch_shared_password(self) -> bytes:
+        """Return the node's `requirepass` if one was set through a router. Raises Unreachable.
+
+        An open connection stays logged in when the password changes.
+        """
+        async with self._lock:
+            shared, setting = await self._ask(
+                [["CLUSTER", "SETTINGS"], ["CONFIG", "GET", "requirepass"]]
+            )
+        if isinstance(shared, ErrorReply) or isinstance(setting, ErrorReply):
+            return b""
+        is_shared = any(row[:2] == [b"directive", b"requirepass"] for row in shared)
+        return bytes(setting[1]) if is_shared else b""
 
     async def identify(self) -> ServerInstance:
         """Return the server that is at the address now. Raises like :meth:`refresh`.

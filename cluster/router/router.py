@@ -107,7 +107,7 @@ class Router(Component):
             self._network,
             server.log,
             seeds,
-            on_auth_check=None if auth_gate is None else auth_gate.set_password_required,
+            auth_gate,
         )
         self._peers = Peers(server, self.dispatcher, self.discovery)
         self.guard = RouterGuard(self.dispatcher, self, LOCAL, route)

@@ -434,6 +434,24 @@ def test_a_password_that_is_set_through_the_router(cluster: Cluster) -> None:
         assert admin("STRLEN", "{b}none") == 0
 
 
+def test_other_routers_adopt_a_new_password(pair: Cluster) -> None:
+    with Client(pair.router) as admin:
+        assert admin("CONFIG", "SET", "requirepass", "old") == OK
+        with (
+            RouterProcess(pair.nodes, "--requirepass", "old") as same,
+            RouterProcess(pair.nodes, "--requirepass", "own", "--masterauth", "old") as own,
+            Client(same) as first,
+            Client(own) as second,
+        ):
+            assert first("AUTH", "old") == second("AUTH", "own") == admin("AUTH", "old") == OK
+            assert admin("CONFIG", "SET", "requirepass", "new") == OK
+            wait_until(lambda: first("AUTH", "new") == second("AUTH", "own") == OK, "the password")
+            assert get_error(first("AUTH", "old")).startswith(b"WRONGPASS")
+            assert first("MSET", "a", 1, "b", 1) == second("MSET", "a", 2, "b", 2) == OK
+    with RouterProcess(pair.nodes, "--requirepass", "old") as late:
+        wait_until(lambda: "Restart the router with" in late.log, "the remedy")
+
+
 def test_settings_reach_nodes_that_were_down_or_join(pair: Cluster) -> None:
     master, replica = pair.nodes
     router = pair.router
