@@ -26,6 +26,7 @@ from sentrio.cluster.router.cross_slot.planner import is_script, lock_keys
 from sentrio.cluster.router.cursors import SCANS, ScanStep
 from sentrio.cluster.router.encoded import read_items, write_items
 from sentrio.cluster.router.guard import MULTI_SLOT, NO_SLOT, UNSHAREABLE, Client, RouterGuard
+from sentrio.cluster.router.keyless import NO_SWAP
 from sentrio.cluster.router.logins import DENIED
 from sentrio.cluster.router.merging import ReplyCollector, take_first
 from sentrio.cluster.router.upstream import (
@@ -38,7 +39,15 @@ from sentrio.cluster.router.upstream import (
 )
 from sentrio.node.engine.command import ADMIN, NO_MANDATORY_KEYS, NOSCRIPT, READONLY, WRITE, Command
 from sentrio.node.protocol.replies import ERROR
-from sentrio.node.protocol.resp import NO_REPLY, NULL_ARRAY, OK, Encoded, Reply, encode
+from sentrio.node.protocol.resp import (
+    NO_REPLY,
+    NULL_ARRAY,
+    OK,
+    Encoded,
+    Reply,
+    encode,
+    encode_error,
+)
 
 if TYPE_CHECKING:
     from sentrio.cluster.router.broadcasting import Broadcasting
@@ -143,6 +152,9 @@ class TransactionRouter:
             self._end_watches(client)
             return Encoded(ABORTED + STALE_FUNCTION)
         for queued in queue:
+            if queued.command.name == b"swapdb":
+                self._end_watches(client)
+                return Encoded(_explain_failure(encode_error(NO_SWAP.text)))
             if self._is_refused(queued.command):
                 self._end_watches(client)
                 return Encoded(

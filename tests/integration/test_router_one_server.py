@@ -108,6 +108,15 @@ def test_other_databases_follow_their_slots(cluster: Cluster, client: Client, po
         cluster.reshard(slot, to=cluster[0])
 
 
+def test_swapdb_names_its_remedy_everywhere(client: Client) -> None:
+    for request in ("MULTI", "SET a 1", "SWAPDB 0 1"):
+        client(*request.split())
+    assert re.match(rb"EXECABORT.*SELECT the other database", get_error(client("EXEC")))
+    script = "return redis.call('swapdb', 0, 1)"
+    assert b"SELECT the other database" in get_error(client("EVAL", script, 2, "a", "b"))
+    assert client("DBSIZE") == 0
+
+
 def test_import_backup_and_top_know_other_databases(
     cluster: Cluster, client: Client, node: ServerProcess, tmp_path: Path
 ) -> None:

@@ -31,6 +31,7 @@ from sentrio.cluster.router.cross_slot.planner import (
     lock_keys,
 )
 from sentrio.cluster.router.encoded import read_items, read_text
+from sentrio.cluster.router.keyless import NO_SWAP
 from sentrio.node.engine.arguments import script_key_count
 from sentrio.node.engine.command import MAY_REPLICATE, NOSCRIPT, READONLY, WRITE, Command
 from sentrio.node.lua.conversion import CompileError, Value, make_error, make_value
@@ -174,6 +175,8 @@ class ScriptRunner(Runner):
             return make_error(run.stop)
         if command.flags & NOSCRIPT:
             return make_error(b"ERR This Redis command is not allowed from script")
+        if command.name == b"swapdb":
+            return make_error(NO_SWAP.text)
         if is_setting(command):
             return make_error(NO_SETTINGS % command.name)
         if run.read_only and command.flags & (WRITE | MAY_REPLICATE):
