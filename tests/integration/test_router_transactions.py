@@ -156,6 +156,15 @@ def test_a_nodes_script_does_not_see_a_locked_key(cluster: Cluster) -> None:
     assert "Declare the key" in repr(replies[1])
 
 
+def test_a_node_sleeps_while_a_slot_move_waits_for_a_decision(cluster: Cluster) -> None:
+    """The decider keeps its decision for a second, until it asks the other shard."""
+    node = cluster[0]
+    node.call("CLUSTER", "TRANSACTION", "decided", "TRY", "", "3300", "COMMIT", "3300 15495")
+    before = int(node.info("stats")["eventloop_cycles"])
+    node.call("CLUSTER", "SETSLOT", 3300, "STABLE")
+    assert int(node.info("stats")["eventloop_cycles"]) - before < 200
+
+
 def test_a_release_that_is_refused_still_frees_the_locks(cluster: Cluster) -> None:
     with Client(cluster[0]) as link, Client(cluster[0]) as scripter:
         assert link("CONFIG", "SET", "busy-reply-threshold", 1) == OK

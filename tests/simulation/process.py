@@ -20,12 +20,13 @@ from tests.simulation.disk import Disk, DiskFiles, PowerCut
 from tests.simulation.network import Network
 from tests.simulation.sockets import HostNetwork
 from tests.simulation.timeline import Timeline
-from tests.workload.platform import CONFIG_FILE
+from tests.workload.platform import CONFIG_FILE, Broken
 
 PORT: Final = 6379
 HOME: Final = "/"
 EPOCH: Final = 1_700_000_000.0
 POLL_SECONDS: Final = 0.00002
+MAX_POLLS: Final = 2_000  # at one instant. More would put the clock ahead by much of a read lease
 # Lua's hook compares deadlines with the machine's real clock. With this uptime, it never reaches
 # them, and scripts are suspended only in their calls, which is the same in each run.
 UPTIME_NS: Final = 10**18
@@ -41,6 +42,8 @@ class VirtualClock(Clock):
         self._rate = rate
         self._start = EPOCH + skew
         self._seconds = 0.0
+        self._polled_at = 0.0
+        self._polls = 0  # at that time
 
     def read(self) -> float:
         """Return the process's time, by trio's clock."""
@@ -58,9 +61,18 @@ class VirtualClock(Clock):
     def boottime(self) -> float:
         return UPTIME_NS / 1e9 + self.read() * self._rate
 
-    def spend(self, seconds: float = POLL_SECONDS) -> None:
+    def spend(self, seconds: float) -> None:
         """Advance this process's clock, but not the time of the world."""
         self._seconds = self.read() + seconds
+
+    def note_poll(self) -> None:
+        """Spend the time of a poll. Raises Broken if the process polls without ever waiting."""
+        now = trio.current_time()
+        self._polls = self._polls + 1 if now == self._polled_at else 0
+        self._polled_at = now
+        if self._polls > MAX_POLLS:
+            raise Broken("a server polls again and again, while no time passes")
+        self.spend(POLL_SECONDS)
 
 
 class TracedLog(Log):
@@ -243,7 +255,7 @@ class Process:
         server = self.server = self._compose(
             self._configure(),
             TracedLog(clock, self._hear_log),
-            HostNetwork(self.network, self.host, self.draw, clock.spend),
+            HostNetwork(self.network, self.host, self.draw, clock.note_poll),
             self.draw.getrandbits(64),
         )
         self.files.trouble = self._trouble

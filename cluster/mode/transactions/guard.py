@@ -93,13 +93,16 @@ class LockGuard:
         now_ns = self._engine.ended_ns
         earlier = self.waiting.get(session)
         began_ns = now_ns if earlier is None else earlier.began_ns
-        self.forget(session)
         if session.wake is None or now_ns - began_ns > self._find_limit(session, slot):
+            self.forget(session)
             return self._redirector.refuse(session, command, IS_LOCKED)
+        # Renewing a reservation would make this request due again, without end.
+        if earlier is None or earlier.slot != slot:
+            self.forget(session)
+            self._locks.reserve(slot)
         wait = self._engine.blocking.postpone(session, command, argv)
         wait.is_paused = now_ns - began_ns > LONG_WAIT_NS
         self.waiting[session] = _Reservation(slot, is_exclusive, began_ns, wait)
-        self._locks.reserve(slot)
         return NO_REPLY
 
     def _find_limit(self, session: Session, slot: int) -> int:
