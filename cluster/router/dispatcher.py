@@ -572,7 +572,10 @@ class Dispatcher:
 
     @property
     def is_topology_fresh(self) -> bool:
-        """True if the slot map was refreshed within MAX_TOPOLOGY_AGE_NS, and tells who has keys."""
+        """True if the slot map was refreshed within MAX_TOPOLOGY_AGE_NS.
+
+        Always False while a master has no slots, because it may begin to import keys at any time.
+        """
         if self.slotless_masters:
             return False
         return self.engine.ended_ns - self._refreshed_ns < MAX_TOPOLOGY_AGE_NS

@@ -25,6 +25,7 @@ from sentrio.cluster.machine.transactions.messages import (
     CONTEXT,
     DEFER,
     DONE,
+    ENDING_INDEX,
     GIVE,
     KEEP,
     LOCKED,
@@ -391,7 +392,7 @@ class Coordinator(Execution):
             step.reply = items[at]
             step.origin = message.origin
             at += 1
-        if message.argv[6] in (RELEASE, COMMIT):
+        if message.argv[ENDING_INDEX] in (RELEASE, COMMIT):
             shard.is_open = False
 
 

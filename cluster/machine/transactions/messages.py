@@ -57,7 +57,10 @@ IS_ABSENT: Final = "absent"  # it has ended, or will never commit here
 IS_ELSEWHERE: Final = "elsewhere"  # the node cannot answer for that slot
 
 GRANTED: Final = b">2\r\n+granted\r\n+"  # the push message, followed by the ID and CRLF
-FIRST_STEP: Final = 8  # in a request's arguments
+
+# Positions in a request's arguments.
+ENDING_INDEX: Final = 6
+FIRST_STEP: Final = 8
 
 
 class StepRefused(Exception):
@@ -78,7 +81,7 @@ class TransactionRequest:
         self.txid = argv[2]
         self.mode = argv[3]
         self.locks = parse_locks(argv[4], argv[5])
-        self.ending = argv[6]
+        self.ending = argv[ENDING_INDEX]
         self.slots = parse_numbers(argv[7])
         self.steps: list[tuple[bytes, list[bytes]]] = []
         if not self.txid.isalnum() or self.mode not in (TRY, WAIT, MORE):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from sentrio.cluster.machine.transactions.locks import WHOLE_SHARD
-from sentrio.cluster.machine.transactions.messages import FIRST_STEP, RELEASE
+from sentrio.cluster.machine.transactions.messages import ENDING_INDEX, FIRST_STEP, RELEASE
 from sentrio.cluster.machine.transactions.participant import Participant
 from sentrio.cluster.mode.migration.grant_guard import list_requests
 from sentrio.cluster.mode.routing import SHARD_CHANNEL_COMMANDS, Redirector
@@ -58,7 +58,7 @@ class LockGuard:
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Postpone or refuse a request that conflicts with a lock."""
         if len(argv) == FIRST_STEP and command.name == b"cluster|transaction_ro":
-            if argv[6] == RELEASE:  # a later guard may refuse it, with BUSY for example
+            if argv[ENDING_INDEX] == RELEASE:  # a later guard may refuse it, with BUSY for example
                 self._participant.note_release(argv[2])
         for each, words in list_requests(session, command, argv):
             slot = self._find_conflict(each, words)
