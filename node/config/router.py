@@ -50,3 +50,9 @@ ROUTER: Final[list[Directive]] = [
 ]
 
 SECTIONS: Final[list[tuple[str, list[Directive]]]] = [("Router", ROUTER)]
+
+
+def concerns_routing(name: str) -> bool:
+    """Return whether a directive says how requests are routed, at `router-port` or at a router."""
+    name = name.lower()
+    return name.startswith("router-") and name != "router-port"

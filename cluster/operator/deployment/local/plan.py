@@ -14,6 +14,7 @@ import sentrio
 from sentrio.cluster.operator.deployment.local.certificates import DIRECTIVES, describe_options
 from sentrio.node.client.address import LOOPBACK, Address
 from sentrio.node.client.login import Credentials
+from sentrio.node.config.router import concerns_routing
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET
 
 FIRST_PORT: Final = 7000
@@ -47,7 +48,8 @@ class ClusterPlan:
     """The options of `sentrio up`. The first three are saved in the cluster's folder.
 
     ``metrics_port`` is 0 if the nodes serve no metrics, and ``router`` is 0 if there is no router.
-    ``directives`` are words for the command line of every node.
+    ``directives`` are words for the command line of every node, and those about routing for the
+    router's.
     """
 
     shards: int
@@ -163,8 +165,18 @@ class ClusterPlan:
             *(("--masteruser", self.user) if self.user else ()),
             *(("--masterauth", self.password) if self.password else ()),
             *self._sync_words(),
-            *self.directives,
+            *(self.directives if self.has_sentrio_nodes else self._select_words(is_routing=False)),
         ]
+
+    def _select_words(self, *, is_routing: bool) -> list[str]:
+        """Return the directives about routing with their values, or all others."""
+        selected, is_selected = [], False
+        for word in self.directives:
+            if word.startswith("--"):
+                is_selected = concerns_routing(word[2:]) == is_routing
+            if is_selected:
+                selected.append(word)
+        return selected
 
     def _sync_words(self) -> list[str]:
         if not self.sync_replication:
@@ -177,6 +189,7 @@ class ClusterPlan:
 
     def router_words(self) -> list[str]:
         """Return the command line of the router."""
+        databases = find_directive(self.directives, "cluster-databases")
         return [
             *ROUTER_COMMAND,
             *("--cluster", ",".join(map(str, self.addresses))),
@@ -184,6 +197,8 @@ class ClusterPlan:
             *(TLS_ARGUMENTS if self.tls else ()),
             *(("--masteruser", self.user) if self.user else ()),
             *(("--masterauth", self.password) if self.password else ()),
+            *(("--databases", databases) if databases else ()),
+            *self._select_words(is_routing=True),
         ]
 
 
