@@ -11,6 +11,7 @@ from sentrio.node.client.codec import raise_if_error
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import View, parse_view
+from sentrio.node.config.router import concerns_routing
 from sentrio.node.protocol.slots import ALL_SLOTS, SLOTS
 from sentrio.testing.cluster_node import ClusterNode
 from sentrio.testing.errors import NotWhole
@@ -406,8 +407,8 @@ class Cluster(ServerGroup[ClusterNode]):
     def router(self) -> RouterProcess:
         """A router, which serves the cluster as one server. It starts when it is first used.
 
-        It has the cluster's password and TLS, and in a fixture allows the same faults as a node.
-        Raises StartFailed.
+        It has the cluster's password, TLS and directives about routing (`router-order`), and in a
+        fixture allows the same faults as a node. Raises StartFailed.
 
         Example::
 
@@ -419,6 +420,9 @@ class Cluster(ServerGroup[ClusterNode]):
                 router.directives += ["--requirepass", self.access.password]
             if self.tls:
                 router.directives += ["--tls-cluster", "yes"]
+            router.directives += format_directives(
+                {name: value for name, value in self.directives.items() if concerns_routing(name)}
+            )
             self._adopt(router)
             self._router = router.__enter__()
         return self._router

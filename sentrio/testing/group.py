@@ -15,6 +15,7 @@ from typing import Final, Generic, Self, TypeVar
 
 from sentrio.node.client.codec import Reply, Request, parse_pairs, raise_if_error
 from sentrio.node.client.errors import ErrorReply
+from sentrio.node.config.router import concerns_routing
 from sentrio.node.protocol.words import quote
 from sentrio.testing.access import Access
 from sentrio.testing.errors import NotWhole
@@ -277,8 +278,13 @@ class ServerGroup(FaultTarget, Generic[N]):
             password = self.access.password
             login = {"requirepass": password, "masterauth": password} if password else {}
             encryption = {"tls-cluster": True} if self.tls else {}
+            given = {
+                name: value
+                for name, value in self.directives.items()
+                if node.is_ours or not concerns_routing(name)
+            }
             node.directives += format_directives(
-                {**FIXTURE_DIRECTIVES, **login, **encryption, **self.directives}
+                {**FIXTURE_DIRECTIVES, **login, **encryption, **given}
             )
         elif self._takes_part(node):
             node.configure("appendonly yes")

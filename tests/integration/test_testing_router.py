@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 import redis
 
 from sentrio.testing import Cluster
@@ -24,3 +25,12 @@ def test_the_router_starts_on_first_use_and_is_repaired_with_the_cluster() -> No
         assert cluster.url == url
         assert "db15" not in router.info("keyspace")
     assert not router.is_running
+
+
+def test_the_router_gets_its_directives() -> None:
+    with Cluster(shards=1, replicas=0, sentinels=0, directives={"router-timeout": 100}) as cluster:
+        client = cluster.router.client(retry=None, socket_timeout=20)  # below the default timeout
+        client.set("a", 1)
+        cluster.masters[0].killed().begin()
+        with pytest.raises(redis.exceptions.ClusterDownError):
+            client.get("a")
