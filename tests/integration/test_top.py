@@ -21,7 +21,7 @@ from sentrio.cluster.operator.top.survey import FailoverEvent, LogEvent, Survey
 from sentrio.node.client.address import Address
 from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import SystemNetwork
-from sentrio.testing import SENTRIO, ClusterNode, Sentinels, ServerProcess, scale_timeout
+from sentrio.testing import SENTRIO, Cluster, ClusterNode, Sentinels, ServerProcess, scale_timeout
 from tests.clusters import nodes_running, run_tool, wait_until_up
 from tests.conftest import require_oracle
 from tests.sentinels import start_monitored
@@ -155,6 +155,12 @@ def test_sentinels_are_found(guarded: Sentinels) -> None:
         sentinels = {("sentinel", f"127.0.0.1:{each.port}") for each in guarded.sentinels}
         replicas = {("replica", address) for address in addresses[1:]}
         assert found == {("master", addresses[0]), *replicas, *sentinels}
+
+
+def test_sentinels_are_found_from_a_replica_of_a_cluster() -> None:
+    with Cluster(shards=1, replicas=1, sentinels=1) as cluster:
+        found = read_json(str(cluster.replicas[0].port))["nodes"]
+        assert sorted(node["role"] for node in found) == ["master", "replica", "sentinel"]
 
 
 def test_failover_by_sentinels_is_measured(guarded: Sentinels) -> None:

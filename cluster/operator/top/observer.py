@@ -119,8 +119,7 @@ class DeploymentObserver:
             if "sentinel" not in (info.get("redis_mode"), info.get("server_mode")):
                 # The user's ACL may forbid PUBSUB.
                 with contextlib.suppress(ErrorReply):
-                    reply = await self._pool.call(entry, "PUBSUB", "NUMSUB", HELLO_CHANNEL)
-                    self.sentinels = int(reply[1])
+                    self.sentinels = await self._count_sentinels(entry)
                 return
             masters = read_masters(await self._pool.call(entry, "SENTINEL", "MASTERS"))
         except ErrorReply as error:
@@ -132,6 +131,17 @@ class DeploymentObserver:
             raise Refused(f"The sentinel {entry} does not monitor any master.")
         self.sentinels = 1
         self._entries = [master.address for master in masters]
+
+    async def _count_sentinels(self, node: Address) -> int:
+        """Return how many sentinels subscribe at a node. In a cluster, they may omit replicas."""
+        request = ("PUBSUB", "NUMSUB", HELLO_CHANNEL)
+        count = int((await self._pool.call(node, *request))[1])
+        if not count:
+            master = read_master(parse_info(await self._pool.call(node, "INFO", "replication")))
+            if master is not None:
+                with contextlib.suppress(Unreachable):
+                    count = int((await self._pool.call(master, *request))[1])
+        return count
 
     async def run(
         self,
