@@ -8,6 +8,7 @@ that node. :mod:`.router` is the component that wires these together. The other 
 - :mod:`.broadcasting`: sends requests to all masters or all nodes.
 - :mod:`.merging`, :mod:`.info` and :mod:`.reports`: merge the replies of several nodes.
 - :mod:`.keyless`: commands without keys that concern one slot.
+- :mod:`.cluster_commands`: refuses the commands of cluster clients.
 - :mod:`.clients` and :mod:`.monitoring`: CLIENT and MONITOR over all nodes and routers, which
   :mod:`.peers` finds.
 - :mod:`.ordering`: preserves a client's per-key order across retries.

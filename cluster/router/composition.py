@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from sentrio.cluster.router import cluster_commands
 from sentrio.cluster.router.clients import RouterClients
 from sentrio.cluster.router.directives import refuse_ignored
 from sentrio.cluster.router.router import Router
@@ -45,6 +46,7 @@ if TYPE_CHECKING:
 REMOTE: Final[Sequence[Group]] = (
     *list_data_groups(DATA_TYPES),
     acl.GROUP,
+    cluster_commands.GROUP,
     configuration.GROUP,
     debugging.GROUP,
     hotkeys.GROUP,

@@ -6,7 +6,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine.slots import key_slot
+from sentrio.cluster.router import cluster_commands
 from sentrio.cluster.router.guard import NO_SLOT
+from sentrio.node.config.router import concerns_routing
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
 from sentrio.node.protocol.slots import SLOTS
@@ -20,6 +22,10 @@ NO_SWAP: Final = Error(
     b"ERR SWAPDB cannot swap the databases of all shards at once. Let the clients SELECT the other "
     b"database instead, or move keys with MOVE."
 )
+NOT_CONFIGURABLE: Final = Error(
+    b"ERR CONFIG SET reaches only the nodes, and the directives router-* are each router's own. "
+    b"Restart the router with them."
+)
 # Subcommands of DEBUG whose first argument is a key, and those about all data.
 DEBUG_BY_KEY: Final = frozenset((b"object", b"sdslen", b"listpack", b"quicklist"))
 DEBUG_AT_MASTERS: Final = frozenset((b"digest", b"loadaof", b"reload", b"set-active-expire"))
@@ -31,6 +37,35 @@ def add_keyless_handlers(guard: RouterGuard, broadcasting: Broadcasting) -> None
     guard.handlers[b"debug"] = partial(_route_debug, guard, broadcasting)
     for name in (b"cluster|countkeysinslot", b"cluster|getkeysinslot", b"cluster|flushslot"):
         guard.handlers[name] = partial(_route_by_slot, guard)
+    if guard.fallback is None:
+        guard.handlers[b"config|set"] = partial(_route_setting, guard, broadcasting)
+        for name in cluster_commands.NAMES:
+            guard.handlers[name] = lambda client, command, argv: cluster_commands.NO_CLUSTER
+
+
+def find_error(guard: RouterGuard, command: Command, argv: list[bytes]) -> Error | None:
+    """Return the error for a request that no node may get, also inside a transaction."""
+    if command.name == b"swapdb":
+        return NO_SWAP
+    if guard.fallback is not None:
+        return None
+    if command.name in cluster_commands.NAMES:
+        return cluster_commands.NO_CLUSTER
+    if command.name == b"config|set":
+        if any(concerns_routing(name.decode("latin-1")) for name in argv[2::2]):
+            return NOT_CONFIGURABLE
+    return None
+
+
+def _route_setting(
+    guard: RouterGuard,
+    broadcasting: Broadcasting,
+    client: Client,
+    command: Command,
+    argv: list[bytes],
+) -> Reply:
+    error = find_error(guard, command, argv)
+    return broadcasting.broadcast(client, command, argv) if error is None else error
 
 
 def _route_by_slot(

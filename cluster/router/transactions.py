@@ -26,7 +26,7 @@ from sentrio.cluster.router.cross_slot.planner import is_script, lock_keys
 from sentrio.cluster.router.cursors import SCANS, ScanStep
 from sentrio.cluster.router.encoded import read_items, write_items
 from sentrio.cluster.router.guard import MULTI_SLOT, NO_SLOT, UNSHAREABLE, Client, RouterGuard
-from sentrio.cluster.router.keyless import NO_SWAP
+from sentrio.cluster.router.keyless import find_error
 from sentrio.cluster.router.logins import DENIED
 from sentrio.cluster.router.merging import ReplyCollector, take_first
 from sentrio.cluster.router.upstream import (
@@ -152,9 +152,10 @@ class TransactionRouter:
             self._end_watches(client)
             return Encoded(ABORTED + STALE_FUNCTION)
         for queued in queue:
-            if queued.command.name == b"swapdb":
+            error = find_error(self._guard, queued.command, queued.argv)
+            if error is not None:
                 self._end_watches(client)
-                return Encoded(_explain_failure(encode_error(NO_SWAP.text)))
+                return Encoded(_explain_failure(encode_error(error.text)))
             if self._is_refused(queued.command):
                 self._end_watches(client)
                 return Encoded(

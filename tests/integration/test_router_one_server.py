@@ -117,6 +117,28 @@ def test_swapdb_names_its_remedy_everywhere(client: Client) -> None:
     assert client("DBSIZE") == 0
 
 
+@pytest.mark.parametrize("words", ["CLUSTER INFO", "CLUSTER SLOTS", "ASKING", "READONLY"])
+def test_commands_of_cluster_clients_name_their_remedy(client: Client, words: str) -> None:
+    assert re.match(
+        rb"ERR This instance has cluster support disabled.*node's own port",
+        get_error(client(*words.split())),
+    )
+    client("MULTI")
+    client(*words.split())
+    assert get_error(client("EXEC")).startswith(b"EXECABORT")
+
+
+def test_config_set_does_not_pretend_to_configure_the_router(client: Client, port: int) -> None:
+    words = ("CONFIG", "SET", "maxmemory-samples", "9", "Router-Order", "full")
+    assert b"Restart the router" in get_error(client(*words))
+    client("MULTI")
+    client(*words)
+    assert re.match(rb"EXECABORT.*Restart the router", get_error(client("EXEC")))
+    assert client("CONFIG", "GET", "maxmemory-samples") == [b"maxmemory-samples", b"5"]
+    with Client(port) as at_node:  # where the directive has an effect
+        assert at_node("CONFIG", "SET", "router-order", "key") == OK
+
+
 def test_import_backup_and_top_know_other_databases(
     cluster: Cluster, client: Client, node: ServerProcess, tmp_path: Path
 ) -> None:
