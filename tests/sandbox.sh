@@ -196,7 +196,7 @@ pytest() {
     return 0
 }
 
-# Starts a node or sentinel with the unit's config file. On the other servers, Redis plays its part.
+# Starts a server with the unit's config file. On the other machines, Redis plays its part.
 systemctl() {
     local unit=${*: -1} address
     local config=/etc/sentrio/${unit#*@}.conf
@@ -204,6 +204,12 @@ systemctl() {
         test -f "/etc/systemd/system/$unit.service" || return
         (server= && sentrio sentinel "/var/lib/$unit/sentinel.conf") || return
         redis-cli -p 26379 SENTINEL MASTERS | grep NOAUTH
+        return
+    fi
+    if [[ $unit == sentrio-router ]]; then
+        test -f "/etc/systemd/system/$unit.service" || return
+        (server= && sentrio router /etc/sentrio/router.conf) || return
+        redis-cli -p 6380 PING | grep NOAUTH
         return
     fi
     test -f "/etc/systemd/system/${unit%@*}@.service" || return

@@ -240,7 +240,7 @@ def test_units_start_what_notifies_systemd() -> None:
     for name, (program, role, path, *options) in commands():
         assert program == "/opt/sentrio/bin/sentrio"
         assert path.endswith(".conf")
-        assert f"sentrio{'-sentinel' if role == 'sentinel' else '@'}.service" == name
+        assert name == ("sentrio@.service" if role == "node" else f"sentrio-{role}.service")
         config = make_config()
         # The folder is created by systemd.
         words = [word.replace("/var/lib/sentrio/%i", "/tmp") for word in options]
