@@ -140,9 +140,10 @@ class CompletionLog(Component):
     # Streams.
 
     def open(self, session: Session) -> None:
-        """Make a connection a stream, and reply with its ID, which is empty if it is not recorded.
+        """Make a connection a stream, and reply with its ID. Its first reply is the one after this.
 
-        The stream's first reply is the one after this.
+        Without synchronous replication, the ID is empty. A node that is not the recorded master
+        replies null, and refuses all requests for data on that connection.
         """
         name = stream_id = b""
         if self._is_serving and self.table.epoch:
@@ -152,9 +153,9 @@ class CompletionLog(Component):
             stream_id = b":".join((shard, self.table.epoch, name))
             self._unlogged.append(encode_open(name))
             self._log_waiting()
-        self.engine.reply(session, stream_id)
         stream = self._streams[session] = RecordedStream(session, name)
         stream.is_ended = self._sync.is_enabled and not name
+        self.engine.reply(session, None if stream.is_ended else stream_id)
         if name:
             self._by_name[name] = stream
         if name or stream.is_ended:

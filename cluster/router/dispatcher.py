@@ -491,7 +491,7 @@ class Dispatcher:
         sent: list[tuple[int, Request]] = []  # the others, each with the index of its last reply
         for request in upstream.take_sent():
             index += request.reply_count
-            if not upstream.stream:
+            if not (upstream.stream or upstream.is_outdated):
                 is_uncertain = not request.is_retryable
             elif may_write(table, request):
                 is_uncertain = False

@@ -18,7 +18,7 @@ from sentrio.cluster.router.cross_slot.requests import CrossSlotRequests
 from sentrio.cluster.router.cursors import Cursors
 from sentrio.cluster.router.discovery import NO_ACCESS, Discovery
 from sentrio.cluster.router.dispatcher import RETRY_DELAY_NS, Dispatcher
-from sentrio.cluster.router.encoded import read_text
+from sentrio.cluster.router.encoded import NULLS, read_text
 from sentrio.cluster.router.guard import Client, RouterGuard
 from sentrio.cluster.router.info import ROUTER_SECTION
 from sentrio.cluster.router.keyless import add_keyless_handlers
@@ -338,7 +338,9 @@ async def _handshake(stream: trio.abc.Stream, upstream: Upstream) -> bytes:
     if pool.is_recorded and upstream.process.is_sentrio:
         replies = await _exchange(stream, upstream, [*requests, OPEN_STREAM, *setup])
         opened = replies.pop(len(requests))
-        if opened[0] != ERROR:  # an older version does not know the command
+        if opened in NULLS:
+            upstream.is_outdated = True
+        elif opened[0] != ERROR:  # an older version does not know the command
             upstream.open_stream(read_text(opened), len(setup))
     else:
         replies = await _exchange(stream, upstream, requests + setup)

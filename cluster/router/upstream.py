@@ -474,7 +474,7 @@ class Upstream:
         self._flush_scheduled = False  # the dispatcher will call `flush`
         self._unsent: memoryview | None = None  # what the socket has not accepted yet
         self.stream = b""  # the node's ID for it; empty if the node does not record replies
-        self.is_outdated = False  # the node's role has changed, and it demands a new connection
+        self.is_outdated = False  # the node refuses requests for data, and demands a new connection
         self._extra_replies = 0  # those of the handshake and of groups, beyond one per request
         self._acknowledged = 0  # the number of replies that the node may forget
         self._unacknowledged_bytes = 0

@@ -22,7 +22,7 @@ from sentrio.node.client.login import Credentials
 from sentrio.node.engine.component import find_component
 from sentrio.node.engine.recording import MAX_RECORD_BYTES
 from tests.simulation.everything import Node, Simulation
-from tests.simulation.two_shards import BUSY_KEY, TwoShards, run_scenario
+from tests.simulation.two_shards import BUSY_KEY, TwoShards, is_recorded, run_scenario
 from tests.suites import long
 from tests.workload.platform import Process
 
@@ -271,6 +271,25 @@ def test_a_connection_breaks_after_synchronous_replication_was_off() -> None:
             nursery.start_soon(reset)
             assert await client.pipeline([("INCR", KEY), ("SET", KEY, 0, "NX")]) == [3, None]
         assert await client.call("GET", KEY) == b"3"
+
+    play(scenario)
+
+
+def test_a_write_is_resent_if_its_connection_was_opened_before_the_promotion() -> None:
+    """The node refuses writes on that connection, but dies before the router has heard so."""
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        cluster = scene.cluster
+        for process in (cluster.sentinel, *cluster.first):
+            process.crash(power=False)
+        cluster.repair()
+        await cluster.order(scene.router, "CONFIG", "RESETSTAT")  # which connects to all nodes
+        assert not is_recorded(scene.master)
+        cluster.sentinel.start()
+        await cluster.settle()
+        assert is_recorded(scene.master)
+        scene.lose_replies()
+        assert await scene.send_and_kill(client, [("INCR", KEY)]) == [1]
 
     play(scenario)
 
