@@ -26,11 +26,13 @@ def refuse(ctx: Session, argv: list[bytes]) -> Reply:
     return NO_CLUSTER
 
 
+# The router's own requests are looked up in the same table. Without `may_replicate`, it would take
+# CLUSTER TRANSACTION for a read, and send a commit again instead of asking for its reply.
 for name in NAMES:
     GROUP.command(
         name.decode(),
         -2 if name == b"cluster" else 1,
-        "noscript loading stale",
+        "noscript loading stale" + (" may_replicate" if name == b"cluster" else ""),
         since="3.0.0",
         summary="Refused by a router.",
     )(refuse)

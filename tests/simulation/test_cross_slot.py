@@ -115,6 +115,14 @@ def test_a_fault_at_a_step(step: str, fault: str) -> None:
     play(scenario, "appendfsync always")
 
 
+def test_a_commit_whose_reply_is_lost_is_not_sent_again() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        at_step(scene, "decided", scene.lose_replies)
+        assert (await scene.send_and_kill(client, TRANSFER))[-1] == [1, 1]
+
+    play(scenario)
+
+
 @contextlib.asynccontextmanager
 async def stay_prepared(scene: Scene, client: AsyncConnection) -> AsyncIterator[None]:
     """Commit the transfer at the decider, while the other shard cannot learn of that."""
