@@ -508,6 +508,8 @@ _OF_ALL: Final = {"cut all power", "restart all"}
 _NEW_MASTERS: Final = {*DISRUPTIONS, "fail over"}
 CONFLICTS: Final[dict[str, set[str]]] = {
     **dict.fromkeys(_OF_SENTINELS, _OF_SENTINELS | _OF_ALL),
+    # A new sentinel needs an address at which the master is found sooner or later.
+    "reuse address": {"lose sentinel disk", "change sentinels"},
     "kill routers": {"kill helper", *_OF_ALL},
     "interrupt service": {*_NEW_MASTERS, "move whole", "reshard", "switch on"},
     # The tool needs all nodes that the cluster knows, and one move at a time.
