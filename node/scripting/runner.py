@@ -30,6 +30,7 @@ from sentrio.node.scripting.flags import (
     NO_CLUSTER,
     NO_WRITES,
 )
+from sentrio.node.scripting.shard_view import ALL_KEYS_COMMANDS, OTHER_SHARDS, needs_other_shards
 
 if TYPE_CHECKING:
     from sentrio.node.engine.engine import Engine
@@ -402,6 +403,10 @@ class Runner:
         cluster = engine.cluster
         if cluster is None:
             return None
+        is_routed = run.caller.is_proxy or run.caller.is_routed
+        if is_routed and command.name in ALL_KEYS_COMMANDS:
+            if needs_other_shards(cluster, command.name, argv):
+                return OTHER_SHARDS
         client.asking = run.asking
         refusal = engine.guards.ask(STAGE_ROUTE, STAGE_ROUTE, client, command, argv)
         if refusal is not None:
@@ -409,7 +414,7 @@ class Runner:
             for beginning, replacement in REROUTED:
                 if text.startswith(beginning):
                     return replacement
-            return NOT_LOCAL + _suggest_hash_tag(argv) if run.caller.is_proxy else NOT_LOCAL
+            return NOT_LOCAL + _suggest_hash_tag(argv) if is_routed else NOT_LOCAL
         if run.script.flags is not None and not run.script.flags & ALLOW_CROSS_SLOT:
             for position in command.key_positions(argv):
                 slot = cluster.find_slot(argv[position])

@@ -117,6 +117,23 @@ def test_swapdb_names_its_remedy_everywhere(client: Client) -> None:
     assert client("DBSIZE") == 0
 
 
+@pytest.mark.parametrize(
+    "words", ["DBSIZE", "FLUSHDB", "RANDOMKEY", "KEYS *", "KEYS *{a}", "SCAN 0", "KEYS {b}*"]
+)
+def test_a_script_at_a_node_does_not_take_a_shard_for_all(
+    client: Client, port: int, words: str
+) -> None:
+    script = "return redis.call(unpack(ARGV))"
+    client("MSET", "{a}1", 1, "{b}1", 1, "{b}{a}", 1)
+    with Client(port) as at_node:
+        for each in (client, at_node):
+            assert b"Call it without keys" in get_error(
+                each("EVAL", script, 1, "{a}", *words.split())
+            )
+            assert each("EVAL", script, 1, "{a}", "KEYS", "{a}*") == [b"{a}1"]
+    assert client("EVAL", script, 0, "DBSIZE") == 3
+
+
 @pytest.mark.parametrize("words", ["CLUSTER INFO", "CLUSTER SLOTS", "ASKING", "READONLY"])
 def test_commands_of_cluster_clients_name_their_remedy(client: Client, words: str) -> None:
     assert re.match(

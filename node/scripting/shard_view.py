@@ -1,0 +1,39 @@
+"""Keeps a script at one node from taking that node's keys for all keys.
+
+A router's client sees the cluster as one server. A script that is sent on to a node would give it
+the KEYS or DBSIZE of one shard, or flush only that shard, without any sign of it.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final
+
+from sentrio.node.protocol.slots import SLOTS
+
+if TYPE_CHECKING:
+    from sentrio.node.engine.cluster_view import ClusterView
+
+ALL_KEYS_COMMANDS: Final = frozenset(
+    (b"dbsize", b"flushall", b"flushdb", b"keys", b"randomkey", b"scan")
+)
+OTHER_SHARDS: Final = (
+    b"ERR Script attempted to use the keys of all shards, but runs at one node. Call it without "
+    b"keys, so that the router runs it, or begin the pattern of KEYS or SCAN with the hash tag of "
+    b"its keys."
+)
+# The beginning of a pattern, up to the end of its first hash tag, if it has no wildcards.
+_TAGGED_PREFIX: Final = re.compile(rb"[^*?\[\\{]*+\{[^*?\[\\}]++\}")
+
+
+def needs_other_shards(cluster: ClusterView, name: bytes, argv: list[bytes]) -> bool:
+    """Return whether a command of ALL_KEYS_COMMANDS may concern keys of another shard."""
+    pattern = argv[1] if name == b"keys" else b""
+    if name == b"scan":
+        for at in range(2, len(argv) - 1, 2):
+            if argv[at].lower() == b"match":
+                pattern = argv[at + 1]
+    prefix = _TAGGED_PREFIX.match(pattern)
+    if prefix is not None:
+        return cluster.is_foreign(prefix[0])
+    return cluster.list_shard_slots() != [(0, SLOTS - 1)]
