@@ -29,7 +29,7 @@ from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.command import BLOCKING, NO_MANDATORY_KEYS, PUBSUB, READONLY, Command
 from sentrio.node.engine.proxies import RESERVED_NAME, ROUTER_NAME
 from sentrio.node.engine.session import GATE_MULTI, GATE_NO_TOUCH, GATE_SUBSCRIBED, Session
-from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
+from sentrio.node.protocol.resp import NO_REPLY, QUEUED, Error, Reply
 from sentrio.node.protocol.slots import SLOTS
 from sentrio.node.server.connection import Connection
 
@@ -257,7 +257,7 @@ class RouterGuard:
         self._kinds: dict[Command, int] = {}
 
     def admit(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
-        """Return None if this server executes the request, an error, or NO_REPLY."""
+        """Return None if this server executes the request, an error, NO_REPLY or QUEUED."""
         client = session.promises
         if not isinstance(client, Client):
             return None if self.fallback is None else self.fallback(session, command, argv)
@@ -294,7 +294,7 @@ class RouterGuard:
         session = client.session
         gate = session.gate
         if gate & GATE_MULTI and command.name not in NEVER_QUEUED:
-            return None  # the engine queues it
+            return QUEUED  # by the engine, even if this node is a replica or out of memory
         if gate & GATE_SUBSCRIBED and session.protocol == 2:
             if command.name not in SUBSCRIBED_ALLOWED:
                 return None

@@ -96,6 +96,8 @@ def admit(session: Session, command: Command, argv: list[bytes]) -> Reply:
     for guard in engine.guards.ordered:
         refusal = guard(session, command, argv)
         if refusal is not None:
+            if refusal is QUEUED:
+                break
             if refusal is NO_REPLY:
                 if session.blocked is not None:
                     session.asking = asking  # a postponed request is routed again

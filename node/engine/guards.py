@@ -36,7 +36,8 @@ STAGE_MIGRATION: Final = 65
 STAGE_PAUSE: Final = 70
 
 # A check that runs before a command. It returns None if the command may run. Otherwise it returns
-# the reply: an error, or NO_REPLY if the guard has postponed the request or drops it.
+# the reply: an error, or NO_REPLY if the guard has postponed the request or drops it. QUEUED
+# skips the later guards for a request in MULTI that another server will execute.
 Guard = Callable[[Session, Command, list[bytes]], Reply]
 
 

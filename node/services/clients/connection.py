@@ -279,7 +279,8 @@ class Connections(Component):
             ctx.is_proxy = True
             ctx.set_gate(GATE_STOPPED, False)
         ctx.protocol = protocol
-        cache_key = (protocol, self._mode, self._get_role(), self._zone)
+        role = b"master" if ctx.is_routed else self._get_role()
+        cache_key = (protocol, self._mode, role, self._zone)
         greeting = self._greetings.get(cache_key)
         if greeting is None:
             greeting = self._greetings[cache_key] = _make_greeting(*cache_key)
