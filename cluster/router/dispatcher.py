@@ -72,6 +72,10 @@ DROPPED: Final = (
     b"-CLUSTERDOWN The command was not executed, because the client closed the connection while "
     b"a shard had no master\r\n"
 )
+RUNAWAY: Final = (
+    b"-ERR The script ran for longer than busy-reply-threshold, and its master was replaced. Its "
+    b"changes were discarded, and it was not sent again. Shorten it, or raise that threshold.\r\n"
+)
 CONNECTION_STOPPED: Final = encode_error(STOPPED.text)
 # The errors that mean that a shard has no master that serves it.
 OUTAGES: Final = (b"-CLUSTERDOWN ", b"-LOADING ", b"-MASTERDOWN ")
@@ -313,7 +317,10 @@ class Dispatcher:
         self.refresh_soon()
 
     def _drop(self, request: Request) -> bool:
-        """Drop an unsent request if its client has abandoned it. Return whether it was dropped."""
+        """Drop an unsent request that is abandoned or a runaway. Return whether it was dropped."""
+        if request.is_runaway:
+            request.answer(RUNAWAY)
+            return True
         sender = request.sender
         if sender is None:
             return False

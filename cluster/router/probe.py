@@ -57,6 +57,7 @@ class UpstreamProbe:
         self._clock = clock
         self._is_ours = is_ours
         self._lock = trio.Lock()
+        self.is_script_busy = False  # the node's last reply was BUSY
         self._is_open = False
         self._process = UNKNOWN  # at the other end of the open connection, once it is checked
         self._checks = 0  # identity checks started so far
@@ -178,6 +179,8 @@ class UpstreamProbe:
             else:
                 self._is_open = True
                 self.target.silent_since_ns = 0
+                last = replies[-1]
+                self.is_script_busy = isinstance(last, ErrorReply) and last.code == "BUSY"
                 return replies[len(greeting) :]
 
     def _raise_if_error(self, reply: Reply) -> None:

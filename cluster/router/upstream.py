@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 from mypy_extensions import i64, mypyc_attr
 
 from sentrio.node.engine.promises import SUPPRESSED, Promises
-from sentrio.node.engine.proxies import ROUTER_NAME
+from sentrio.node.engine.proxies import EXECUTED, ROUTER_NAME
 from sentrio.node.engine.recording import STREAM_ENDED
 from sentrio.node.engine.session import LARGE_REPLY
 from sentrio.node.protocol.replies import ERROR, PUSH, MalformedReply, ReplySplitter
@@ -49,6 +49,7 @@ NOT_EXECUTED: Final = (
 # The request was executed, but may be rolled back. Reads get it if they share a batch with a write.
 UNCONFIRMED: Final = b"-UNCONFIRMED "
 NOT_REPLICATED: Final = b"-UNCONFIRMED The request was executed"  # the node's own text
+SCRIPT_ERROR: Final = b"-" + EXECUTED
 ROLE_CHANGED: Final = encode_error(STREAM_ENDED.text)
 # How the node's errors for EXEC begin, if it has refused nothing but EXEC itself.
 ABORTED: Final = b"-EXECABORT Transaction discarded because of: "
@@ -218,6 +219,8 @@ class Request:
     - ``serial``: increases with every request of the router.
     - ``sender``: the client whose order it belongs to; None for internal requests.
     - ``is_stalled``: it has waited for a shard without a master.
+    - ``is_runaway``: it is a script for which its node has replied BUSY to others. Sentinels
+      replace such a master, so it is not sent to the next one.
     - ``is_kept``: the node has been asked to record its reply, although it may only read.
     - ``failed_ns``: the time of the last failed attempt, in monotonic nanoseconds.
     - ``connection_losses``: connections that broke while carrying it, since the first failure.
@@ -235,6 +238,7 @@ class Request:
         "serial",
         "sender",
         "is_stalled",
+        "is_runaway",
         "is_kept",
         "failed_ns",
         "connection_losses",
@@ -255,6 +259,7 @@ class Request:
         self.serial = serial
         self.sender: Sender | None = None
         self.is_stalled = False
+        self.is_runaway = False
         self.is_kept = False
         self.failed_ns = 0
         self.connection_losses = 0
@@ -275,6 +280,8 @@ class Request:
 
     def answer(self, wire: bytes) -> None:
         """Pass the reply on."""
+        if wire[0] == ERROR and wire.startswith(SCRIPT_ERROR):
+            wire = b"-" + wire[len(SCRIPT_ERROR) :]
         if self.batch is not None:
             self.batch.fulfill(self.index, wire)
         elif self.receiver is not None:
@@ -520,6 +527,10 @@ class Upstream:
         queue = self.queue
         self.queue = []
         return queue
+
+    def get_running(self) -> Request | None:
+        """Return the first request that was sent and not answered."""
+        return self._sent[self._answered] if self._answered < len(self._sent) else None
 
     def take_sent(self) -> list[Request]:
         """Remove and return the requests that were sent and not answered."""

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from sentrio.cluster.router.cross_slot.requests import SCRIPTS
 from sentrio.node.client.errors import Unreachable
 
 if TYPE_CHECKING:
@@ -67,11 +68,22 @@ class Watchdog:
                     upstream.fail()
         self._dispatcher.flush()
 
+    def _mark_runaways(self, target: UpstreamNode) -> None:
+        """Find the script that keeps a node busy. All others have got BUSY by now."""
+        for pool in self._dispatcher.pools:
+            upstream = pool.upstreams.get(target)
+            request = None if upstream is None else upstream.get_running()
+            if request is not None:
+                requests = [request.argv] if request.group is None else request.group.requests
+                request.is_runaway = any(argv[0].lower() in SCRIPTS for argv in requests)
+
     async def _probe(self, target: UpstreamNode) -> None:
         dispatcher = self._dispatcher
         try:
             with contextlib.suppress(Unreachable):
                 self._disconnect_former(target, await self._discovery.identify(target))
+                if self._discovery.find_probe(target).is_script_busy:
+                    self._mark_runaways(target)
         finally:
             self._asking.remove(target)
         if target.silent_since_ns:

@@ -32,6 +32,9 @@ from sentrio.node.protocol.resp import Error, Reply
 # ASK is not among them: the requests that follow for the same key get it, too.
 RETRYABLE_ERRORS: Final = (b"MOVED ", b"TRYAGAIN ", b"CLUSTERDOWN ", b"LOADING ", b"MASTERDOWN ")
 STOPPED: Final = Error(b"TRYAGAIN An earlier request on this connection was refused")
+# Precedes the error of a script that has written, so that no text of its choice can make the proxy
+# repeat it. The proxy removes it.
+EXECUTED: Final = b"EXECUTED "
 
 ROUTER_NAME: Final = b"sentrio-router"  # of all connections that a router opens
 # The names that a sentinel gives to its two connections to a server (``setClientName`` in Redis's

@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from sentrio.node.engine.command import ALLOW_BUSY, Command
 from sentrio.node.engine.guards import STAGE_BUSY
+from sentrio.node.engine.proxies import SENTINEL_NAME
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import SCRIPT_SUSPENDED
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply, ReplyError
@@ -56,6 +57,7 @@ class Suspension:
         "began_ns",
         "refusal",
         "is_refusing",
+        "is_refusing_sentinels",
         "on_suspend",
         "_deferred",
         "_inside",
@@ -73,6 +75,8 @@ class Suspension:
         # wait instead.
         self.refusal = BUSY
         self.is_refusing = False
+        # A sentinel's PING must not wait behind its INFO for long, or it would replace this server.
+        self.is_refusing_sentinels = False
         # Called when a handler is suspended. From then on, :meth:`resume` must be called often.
         self.on_suspend: list[Callable[[], object]] = []
         # The functions to call when the handler has ended, with their arguments, in order.
@@ -198,7 +202,7 @@ class Suspension:
         if outcome is _PAUSED:
             return
         self._wait = None
-        self.is_refusing = False
+        self.is_refusing = self.is_refusing_sentinels = False
         engine.guards.remove(self.guard)
         # A master that has been replaced meanwhile ends the wait with an error, as it ends all
         # others. It must not acknowledge writes that it is about to discard.
@@ -238,5 +242,7 @@ class Suspension:
         # Sentinels and clients that check the connection would think that the server is down.
         if command.name == b"ping" or session.wake is None:
             return None
+        if self.is_refusing_sentinels and SENTINEL_NAME.fullmatch(session.info.name):
+            return self.refusal
         self.engine.blocking.postpone(session, command, argv)
         return NO_REPLY

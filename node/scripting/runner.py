@@ -20,6 +20,7 @@ from sentrio.node.engine.command import (
 from sentrio.node.engine.command_log import FILE_ONLY, REPLICAS_ONLY
 from sentrio.node.engine.guards import STAGE_DISK, STAGE_REPLICA, STAGE_ROUTE
 from sentrio.node.engine.meter import MAX_HEADER_BYTES, OVERSIZED, estimate_size
+from sentrio.node.engine.proxies import EXECUTED
 from sentrio.node.engine.session import GATE_READS, GATE_RESTRICTED, GATE_SUBSCRIBED, Session
 from sentrio.node.lua.conversion import Failure, Value, make_error, make_reply, make_value
 from sentrio.node.protocol.resp import Error, Reply, Status
@@ -232,9 +233,13 @@ class Runner:
             script.interpreter.collect()
         # The script's duration includes that of its commands.
         engine.ended_ns = began
-        if type(result) is not tuple:
-            return result
-        return self._fail(caller, explain_failure(script, result), result[1])
+        reply: Reply = result
+        if type(result) is tuple:
+            reply = self._fail(caller, explain_failure(script, result), result[1])
+        if type(reply) is Error and caller.is_proxy and not (caller.is_routed or caller.in_exec):
+            if run.written or reply.text.startswith(EXECUTED):
+                return Error(EXECUTED + reply.text)
+        return reply
 
     def _fail(self, caller: Session, text: bytes, is_counted: bool) -> Error:
         """Count a failed script, and return its error."""

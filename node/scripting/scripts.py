@@ -34,6 +34,7 @@ GROUP: Final = Group("scripting")
 GROUP.container("script", since="2.6.0", summary="A container for Lua scripts management commands.")
 
 MAX_EVAL_SCRIPTS: Final = 500
+MAX_SENTINEL_WAIT_MS: Final = 200  # then its requests other than PING get BUSY
 
 # A script may always use this much memory, in bytes.
 MIN_MEMORY_LIMIT_BYTES: Final = 32 * 1024 * 1024
@@ -150,6 +151,9 @@ class Scripts(Component):
         if run is None or suspension.is_refusing:
             return
         elapsed_ms = (engine.clock.monotonic_ns() - suspension.began_ns) // 1_000_000
+        if elapsed_ms >= MAX_SENTINEL_WAIT_MS and not suspension.is_refusing_sentinels:
+            suspension.is_refusing_sentinels = True
+            engine.blocking.resume_postponed()
         threshold = self._config.integer("busy-reply-threshold")
         if threshold == 0 or elapsed_ms < threshold:  # 0: never
             return

@@ -22,7 +22,7 @@ from sentrio.node.client.login import Credentials
 from sentrio.node.engine.component import find_component
 from sentrio.node.engine.recording import MAX_RECORD_BYTES
 from tests.simulation.everything import Node, Simulation
-from tests.simulation.two_shards import BUSY_KEY, TwoShards, is_recorded, run_scenario
+from tests.simulation.two_shards import BUSY_KEY, TwoShards, get_record, is_recorded, run_scenario
 from tests.suites import long
 from tests.workload.platform import Process
 
@@ -161,6 +161,36 @@ def test_a_suspended_script_is_executed_once() -> None:
         assert count_calls(scene.replica, b"eval") == 0
 
     play(scenario)
+
+
+SLOW_SCRIPT: Final = (
+    "local function now() local t = redis.call('TIME') return t[1] + t[2] / 1e6 end "
+    "local count, began = redis.call('INCR', KEYS[1]), now() "
+    "repeat until now() - began > tonumber(ARGV[1]) return count"
+)
+
+
+@pytest.mark.long
+def test_a_script_below_the_busy_threshold_causes_no_failover() -> None:
+    """The sentinel's PING must not wait behind its INFO. `down-after-milliseconds` is a second."""
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        epoch = get_record(scene.master).epoch
+        assert await client.call("EVAL", SLOW_SCRIPT, 1, KEY, "3.5") == 1
+        assert get_record(scene.master).epoch == epoch
+
+    play(scenario)
+
+
+@pytest.mark.long
+def test_a_script_for_which_a_master_was_replaced_is_not_sent_again() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        with pytest.raises(ErrorReply, match="busy-reply-threshold"):
+            await client.call("EVAL", SLOW_SCRIPT, 1, KEY, 4)
+        assert await client.call("GET", KEY) is None
+        assert count_calls(scene.replica, b"time") == 0
+
+    play(scenario, "busy-reply-threshold 500")
 
 
 @pytest.mark.long
