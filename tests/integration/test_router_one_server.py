@@ -134,6 +134,35 @@ def test_a_script_at_a_node_does_not_take_a_shard_for_all(
     assert client("EVAL", script, 0, "DBSIZE") == 3
 
 
+def test_a_script_without_keys_sees_all_shards(client: Client) -> None:
+    client("MSET", "a", 1, "b", 2, "c", 3)
+    assert client("EVAL", "local call = redis.call return call('dbsize')", 0) == 3
+    assert b"db0:keys=3," in repr(client("EVAL", "return redis.call('info')", 0)).encode()
+
+
+@pytest.mark.parametrize(
+    "text", ["CLUSTERDOWN The cluster is down", "READONLY You can't write against", "MOVED 1 :1"]
+)
+def test_a_script_that_fails_like_a_node_is_executed_once(client: Client, text: str) -> None:
+    script = "redis.call('incr', KEYS[1]) return redis.error_reply(ARGV[1])"
+    assert get_error(client("EVAL", script, 1, "{a}", text)) == text.encode()
+    client("MULTI")
+    client("EVAL", script, 1, "{a}", text)
+    assert client("EXEC") == [Error(text.encode())]
+    assert client("GET", "{a}") == b"2"
+
+
+def test_a_replica_routes_transactions() -> None:
+    port = free_port()
+    with make_cluster([OURS]) as group:
+        group.add(node_command(), "--router-port", str(port))
+        group.form(1, {1: 0})
+        with Client(port) as client:
+            replies = client.pipeline([[b"MULTI"], [b"INCR", b"a"], [b"INCR", b"b"], [b"EXEC"]])
+            assert replies[-1] == [1, 1]
+            assert "b'role', b'master'" in repr(client("HELLO"))
+
+
 @pytest.mark.parametrize("words", ["CLUSTER INFO", "CLUSTER SLOTS", "ASKING", "READONLY"])
 def test_commands_of_cluster_clients_name_their_remedy(client: Client, words: str) -> None:
     assert re.match(

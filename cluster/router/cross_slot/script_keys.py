@@ -32,7 +32,7 @@ def may_use_other_keys(text: bytes, table: CommandTable) -> bool:
     """Return whether a script seems to compute key names, or to list or flush all keys."""
     text = _COMMENT.sub(b"", text)
     is_joining = _CONCATENATION in text
-    if is_joining and _ALIAS.search(text):
+    if (is_joining or b"KEYS" not in text) and _ALIAS.search(text):
         return True
     names = set(_LOOP.findall(text))
     for targets, values in _ASSIGNMENT.findall(text):
@@ -44,8 +44,9 @@ def may_use_other_keys(text: bytes, table: CommandTable) -> bool:
     for name, argument in _CALL.findall(text):
         literal = _LITERAL.fullmatch(name)
         command = None if literal is None else table.find([literal[1]])
-        if type(command) is Command and not command.spec.keys and command.uses_data:
-            return True
+        if type(command) is Command and not command.spec.keys:
+            if command.uses_data or command.name == b"info":
+                return True
         if literal is None or (type(command) is Command and _begins_with_key(command)):
             if argument.strip() not in names and _DECLARED.fullmatch(argument.strip()) is None:
                 return True
