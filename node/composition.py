@@ -48,6 +48,8 @@ from sentrio.node.services.memory.commands import MemoryCommands
 from sentrio.node.services.memory.eviction import Eviction
 from sentrio.node.services.memory.lazy_free import LazyFree
 from sentrio.node.services.pubsub import PubSub
+from sentrio.node.services.slow_reads.child import ForkedReadChild
+from sentrio.node.services.slow_reads.component import SlowReads, StartChild
 from sentrio.node.services.tracking.commands import Tracking
 from sentrio.node.services.transactions import Transactions
 from sentrio.node.system.clock import Clock
@@ -107,6 +109,7 @@ def compose(
     seed: int | None = None,
     exit_process: Callable[[int], object] = os._exit,
     types: Sequence[DataType] = DATA_TYPES,
+    start_read_child: StartChild = ForkedReadChild,
 ) -> Server:
     """Return a server with everything that a data node has. Raises ConfigFileError.
 
@@ -118,6 +121,7 @@ def compose(
         for group in (*list_data_groups(types), modules.GROUP):
             server.engine.table.install(group)
         components, node = _make_components(server, types, make_child(server), exit_process)
+        components.append(SlowReads(server, start_read_child))
         return components if extend is None else [*components, *extend(server, node)]
 
     return Server(config, log, clock, network, build, files, seed, types)

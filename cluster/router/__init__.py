@@ -14,6 +14,7 @@ that node. :mod:`.router` is the component that wires these together. The other 
 - :mod:`.ordering`: preserves a client's per-key order across retries.
 - :mod:`.transactions`, :mod:`.blocking`, :mod:`.subscriptions`, :mod:`.caching` and
   :mod:`.logins`: commands that depend on connection state.
+- :mod:`.slow_reads`: fetches the replies to slow reads over connections of their own.
 - :mod:`.cursors`: keeps scans complete across failovers and slot migrations.
 - :mod:`.duplicates`: drops pub/sub messages that two nodes deliver.
 - :mod:`.discovery` and :mod:`.probe`: fetch the slot map, and verify the identity of nodes.

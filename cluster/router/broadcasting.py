@@ -37,6 +37,7 @@ from sentrio.cluster.router.peers import Peers
 from sentrio.cluster.router.upstream import (
     NOT_EXECUTED,
     Callback,
+    ChunkCallback,
     Identity,
     UpstreamNode,
 )
@@ -178,11 +179,16 @@ class Broadcasting:
         collector.one_success_suffices = (
             "response_policy:one_succeeded" in tips or command.name == b"latency|graph"
         )
+        if command.name == b"keys":
+            collector.on_chunks = partial(batch.fulfill_chunks, index)
         for number, (slot, _) in enumerate(parts):
             request = dispatcher.make(argv, slot, bool(command.flags & READONLY), client)
             request.is_optional = _is_best_effort(command)
             take = partial(collector.take, number)
-            request.receiver = Callback(partial(self._note_skipped, command, slot, take))
+            request.receiver = ChunkCallback(
+                partial(self._note_skipped, command, slot, take),
+                partial(collector.take_chunks, number),
+            )
             dispatcher.send(pool, request)
         for number, target in enumerate(slotless_nodes, len(parts)):
             request = dispatcher.make(argv, 0, False)

@@ -21,6 +21,7 @@ ROUTER_DIRECTIVES: Final = frozenset(
 NODE_DIRECTIVES: Final = (
     *("aclfile", "acl-pubsub-default", "acllog-max-len", "tls-auth-clients-user"),
     *("tracking-table-max-keys", "router-port"),
+    *("slow-read-threshold", "slow-read-max-children", "slow-read-max-memory"),
 )
 
 

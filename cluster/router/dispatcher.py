@@ -17,6 +17,9 @@ connection would send the client's password there.
 - While a request waits, or is at another node than the slot's owner, later ones for its slot are
   held.
 
+**Slow reads** that a node has no child for are *parked*, with their client's later requests for the
+slot. Unlike a hold, that delays no other client.
+
 **Clients that leave** may send their requests again on a new connection. So a request is dropped if
 its client's input ends while it waits for a shard without a master, and so are all behind it.
 """
@@ -31,6 +34,7 @@ from zlib import crc32
 
 from sentrio.cluster.router.ordering import find_overtaken, is_administrative, may_write
 from sentrio.cluster.router.upstream import (
+    DEFERRED,
     UNKNOWN,
     Hold,
     Identity,
@@ -40,7 +44,7 @@ from sentrio.cluster.router.upstream import (
     Upstream,
     UpstreamNode,
 )
-from sentrio.node.engine.proxies import STOPPED
+from sentrio.node.engine.proxies import CROWDED, STOPPED
 from sentrio.node.protocol.resp import encode_error
 from sentrio.node.protocol.slots import SLOTS
 from sentrio.node.server.barriers import BARRIER_ROUTER
@@ -51,6 +55,8 @@ if TYPE_CHECKING:
 
 # How long a request waits before it is sent again to a cluster that could not execute it.
 RETRY_DELAY_NS: Final = 10_000_000
+# The same for a parked request. Each attempt stops a shared connection for a round trip.
+PARKING_DELAY_NS: Final = 50_000_000
 # A failure this long after the previous one restarts the retry deadline.
 RETRY_RESET_NS: Final = 5_000_000_000
 # Time for a node that has lost its slots to answer the requests still in flight.
@@ -77,6 +83,11 @@ RUNAWAY: Final = (
     b"changes were discarded, and it was not sent again. Shorten it, or raise that threshold.\r\n"
 )
 CONNECTION_STOPPED: Final = encode_error(STOPPED.text)
+NO_CHILD: Final = encode_error(CROWDED.text)
+TOO_MANY_SLOW_READS: Final = (
+    b"-ERR Other slow reads have kept the node busy for router-timeout. Send fewer at a time, or "
+    b"raise slow-read-max-children.\r\n"
+)
 # The errors that mean that a shard has no master that serves it.
 OUTAGES: Final = (b"-CLUSTERDOWN ", b"-LOADING ", b"-MASTERDOWN ")
 # A request that a node does not accept at all would break the connection again and again.
@@ -132,11 +143,13 @@ class Dispatcher:
         "refusal",
         "connect",
         "refresh_soon",
+        "claim",
         "_recover",
         "_on_delay",
         "_on_masters",
         "_serial",
         "_delayed",
+        "_parked",
         "_refreshed_ns",
         "refresh_waiters",
         "_layout",
@@ -151,6 +164,7 @@ class Dispatcher:
         on_delay: Callable[[], None],
         on_masters: Callable[[], None],
         recover: Callable[[Upstream, list[tuple[int, Request]]], None],
+        claim: Callable[[Upstream, Request, bytes, list[Request]], None],
     ) -> None:
         self.engine = engine
         self.hub = hub
@@ -173,11 +187,13 @@ class Dispatcher:
         self.refusal = b""  # the error for all requests while no slot map is available
         self.connect = connect  # begins to open a connection
         self.refresh_soon = refresh_soon  # asks again who owns the slots
+        self.claim = claim  # see `Claims.begin`
         self._recover = recover  # see `Recoveries.begin`
         self._on_delay = on_delay  # called when a hold with a retry time is added
         self._on_masters = on_masters  # called when new masters appear
         self._serial = 0  # that of the last request
         self._delayed: list[Hold] = []  # holds that end at a time
+        self._parked: list[Hold] = []  # each for one client, and not among its pool's holds
         self._refreshed_ns = -MAX_TOPOLOGY_AGE_NS  # when the slot map was last refreshed
         self.refresh_waiters: list[Callable[[], None]] = []  # called after the next refresh
         self._layout = -1  # see `find_layout`; negative until it is needed
@@ -363,8 +379,12 @@ class Dispatcher:
         for hold in due:
             hold.due = 0
             self.release(hold)
+        while self._parked and self._parked[0].due <= now:
+            hold = self._parked.pop(0)
+            if hold.pool in self.pools:
+                self._send_held(hold)
         self.flush()
-        return bool(self._delayed)
+        return bool(self._delayed or self._parked)
 
     def release(self, hold: Hold) -> None:
         """Clear one of a hold's conditions. After the last, send its requests in order."""
@@ -372,6 +392,9 @@ class Dispatcher:
         if hold.reasons or hold.pool.holds.get(hold.slot) is not hold:
             return
         del hold.pool.holds[hold.slot]
+        self._send_held(hold)
+
+    def _send_held(self, hold: Hold) -> None:
         hold.requests.sort(key=_get_serial)
         for request in hold.requests:
             self._send_again(hold.pool, request)
@@ -389,6 +412,10 @@ class Dispatcher:
         if found is None:
             return False
         return not is_script or (not request.any_node and int(found[2]) == request.slot)
+
+    def is_ticket(self, request: Request, wire: bytes) -> bool:
+        """Return whether a reply says that the node's child executes the request."""
+        return wire.startswith(DEFERRED) and _name(request) not in CUSTOM_ERROR_COMMANDS
 
     def resume(self, upstream: Upstream) -> None:
         """Repeat the requests of a stopped connection, now that it has no others in flight."""
@@ -411,9 +438,22 @@ class Dispatcher:
         elif upstream.process.is_sentrio:
             self._post_internal(upstream, pool.identity.make_hello(upstream.process), 0)
         waiting.sort(key=_get_first_serial)
+        parked: dict[tuple[Sender | None, int], Hold] = {}
         for request, wire in waiting:
+            sender = request.sender
+            behind = parked.get((sender, request.slot)) if parked else None
             if request in overtaken:
                 request.answer(OVERTAKEN)
+            elif behind is not None:
+                if request.pinned:
+                    request.answer(UNBOUND)
+                else:
+                    behind.requests.append(request)
+            elif wire == NO_CHILD and sender is not None:
+                if sender.connection.is_abandoned or self.record_failure(request):
+                    request.answer(TOO_MANY_SLOW_READS)
+                else:
+                    parked[sender, request.slot] = self._park(pool, request, sender)
             elif request.pinned and not wire:
                 if upstream.is_closed or (
                     request.slot in pool.holds and request.sender is not None
@@ -425,6 +465,20 @@ class Dispatcher:
                 self._repeat(upstream, request, wire)
         for hold in holds:
             self.release(hold)
+
+    def _park(self, pool: Pool, request: Request, sender: Sender) -> Hold:
+        """Send a slow read again later. Return where its client's requests for the slot wait."""
+        parked = Hold(pool, request.slot)
+        parked.due = request.failed_ns + PARKING_DELAY_NS
+        parked.requests.append(request)
+        hold = pool.holds.get(request.slot)
+        if hold is not None:
+            parked.requests += [each for each in hold.requests if each.sender is sender]
+            hold.requests = [each for each in hold.requests if each.sender is not sender]
+        sender.fence()
+        self._parked.append(parked)
+        self._on_delay()
+        return parked
 
     def _post_internal(self, upstream: Upstream, argv: list[bytes], slot: int) -> None:
         """Send a request about the connection itself, and ignore its reply."""

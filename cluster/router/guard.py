@@ -197,6 +197,10 @@ class Client(Sender):
         session = self.session
         return Identity(self.user, self.password, session.protocol, session.db.index)
 
+    def fence(self) -> None:
+        self.is_fenced = True
+        self.pool_is_current = False  # keeps the next request off the fast path
+
     def note_request(self, command: Command, argv: list[bytes]) -> None:
         """Keep CLIENT CACHING for one request or transaction, which may have to begin again."""
         if not self.caching_target:
@@ -532,8 +536,7 @@ class RouterGuard:
                 _DeferredRequest(client, self.block(client, command, argv)).resume
             )
             return False
-        client.is_fenced = True
-        client.pool_is_current = False  # keeps the next request off the fast path
+        client.fence()
         return True
 
     def _wait_window(self, client: Client, command: Command, argv: list[bytes]) -> Reply:

@@ -35,9 +35,15 @@ UNKNOWN_PATTERNS: Final = (
 
 
 class ReplyCollector:
-    """The replies to the parts of a request. ``on_end`` gets the merged one, or the first error."""
+    """The replies to the parts of a request. ``on_end`` gets the merged one, or the first error.
 
-    __slots__ = ("client", "on_end", "size", "parts", "missing", "merge", "one_success_suffices")
+    If long arrays are concatenated, ``on_chunks`` gets the result instead, unless it is None.
+    """
+
+    __slots__ = (
+        *("client", "on_end", "on_chunks", "size", "parts", "missing", "merge"),
+        *("one_success_suffices", "_chunks"),
+    )
 
     def __init__(
         self, client: Client, count: int, merge: Merge, on_end: Callable[[bytes], None]
@@ -49,6 +55,17 @@ class ReplyCollector:
         self.missing = count
         self.merge = merge
         self.one_success_suffices = False  # one part that succeeds is enough
+        self.on_chunks: Callable[[list[bytes]], None] | None = None
+        self._chunks: dict[int, list[bytes]] = {}  # what follows the first chunk of a long part
+
+    def take_chunks(self, number: int, chunks: list[bytes]) -> None:
+        """Take a long reply to one part."""
+        if self.on_chunks is None or self.merge is not concatenate or chunks[0][:1] != b"*":
+            self.take(number, b"".join(chunks))
+            return
+        self._chunks[number] = chunks[1:]
+        self.size += sum(map(len, chunks[1:]))
+        self.take(number, chunks[0])
 
     def take(self, number: int, wire: bytes) -> None:
         """Take the reply to one part. If that is SKIPPED, the part is left out."""
@@ -57,6 +74,11 @@ class ReplyCollector:
         self.missing -= 1
         if self.missing:
             return
+        if self._chunks and self.on_chunks is not None:
+            if all(part[:1] == b"*" or part == SKIPPED for part in self.parts):
+                self.on_chunks(_chain_arrays(self.parts, self._chunks))
+                return
+            self.one_success_suffices = False  # the long parts are incomplete in `parts`
         self.parts = [part for part in self.parts if part != SKIPPED] or [SKIPPED]
         errors = [part for part in self.parts if part[0] == ERROR]
         # For SCRIPT KILL, prefer the error of the node that is running the script.
@@ -87,7 +109,21 @@ def concatenate(parts: list[bytes]) -> bytes:
     """Join arrays. Of other replies, return the first."""
     if parts[0][0] not in b"*~%":
         return parts[0]
+    if all(part[:1] == b"*" for part in parts):
+        return b"".join(_chain_arrays(parts, {}))
     return write_items([item for part in parts for item in read_items(part)])
+
+
+def _chain_arrays(parts: list[bytes], rests: dict[int, list[bytes]]) -> list[bytes]:
+    """Return the chunks of one array with the items of all. ``rests`` continue ``parts``."""
+    count = 0
+    chunks: list[bytes] = []
+    for number, part in enumerate(parts):
+        if part != SKIPPED:
+            head, _, items = part.partition(b"\r\n")
+            count += max(int(head[1:]), 0)
+            chunks += [items, *rests.get(number, ())]
+    return [b"*%d\r\n" % count, *chunks]
 
 
 def merge_logical_and(parts: list[bytes]) -> bytes:

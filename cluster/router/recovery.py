@@ -214,7 +214,8 @@ class Recovery:
             is_refusal = wire.startswith(NOT_EXECUTED) and (
                 request.pinned or self._dispatcher.is_repeatable(request, wire)
             )
-            return None if is_refusal else wire
+            # A slow read's child has ended with the connection, and has changed nothing.
+            return None if is_refusal or self._dispatcher.is_ticket(request, wire) else wire
         if not may_write(self._dispatcher.engine.table, request):
             return None
         # The commands of a transaction run one by one if the node refuses MULTI.

@@ -27,6 +27,7 @@ from sentrio.cluster.router.monitoring import Monitoring
 from sentrio.cluster.router.peers import Peers
 from sentrio.cluster.router.probe import LoginDenied
 from sentrio.cluster.router.recovery import Recoveries
+from sentrio.cluster.router.slow_reads import Claims
 from sentrio.cluster.router.subscriptions import Subscriptions
 from sentrio.cluster.router.transactions import TransactionRouter
 from sentrio.cluster.router.upstream import UNKNOWN
@@ -99,7 +100,9 @@ class Router(Component):
             on_delay=self._wake,
             on_masters=self._on_new_masters,
             recover=self._recover,
+            claim=self._claim,
         )
+        self._claims = Claims(self.dispatcher)
         self.recoveries = Recoveries(self.dispatcher, self._wake)
         auth_gate = None if connections is None else AuthGate(self.dispatcher, connections)
         self.discovery = Discovery(
@@ -157,6 +160,7 @@ class Router(Component):
             ("router_transactions", len(self.cross_slot.coordination.jobs)),
             ("router_transaction_retries", self.cross_slot.coordination.retries),
             ("router_recoveries", self.recoveries.count),
+            ("router_slow_reads", len(self._claims.running)),
         ]
 
     def _reset_statistics(self, argv: list[bytes], wire: bytes) -> bytes:
@@ -174,6 +178,7 @@ class Router(Component):
         self.dispatcher.close_stale()
         self._watchdog.tick(now_ns)
         self.waiting.tick(now_ns)
+        self._claims.tick()
         self.cross_slot.coordination.tick(now_ns)
         links = [link for pool in self.dispatcher.pools for link in pool.upstreams.values()]
         for link in links:
@@ -234,6 +239,11 @@ class Router(Component):
 
     def _recover(self, upstream: Upstream, sent: list[tuple[int, Request]]) -> None:
         self.recoveries.begin(upstream, sent)
+
+    def _claim(
+        self, upstream: Upstream, request: Request, ticket: bytes, later: list[Request]
+    ) -> None:
+        self._claims.begin(upstream, request, ticket, later)
 
     def _wake(self) -> None:
         self._delayed.set()

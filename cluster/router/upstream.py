@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 from mypy_extensions import i64, mypyc_attr
 
 from sentrio.node.engine.promises import SUPPRESSED, Promises
-from sentrio.node.engine.proxies import EXECUTED, ROUTER_NAME
+from sentrio.node.engine.proxies import EXECUTED, ROUTER_NAME, TICKET
 from sentrio.node.engine.recording import STREAM_ENDED
 from sentrio.node.engine.session import LARGE_REPLY
 from sentrio.node.protocol.replies import ERROR, PUSH, MalformedReply, ReplySplitter
@@ -50,6 +50,7 @@ NOT_EXECUTED: Final = (
 UNCONFIRMED: Final = b"-UNCONFIRMED "
 NOT_REPLICATED: Final = b"-UNCONFIRMED The request was executed"  # the node's own text
 SCRIPT_ERROR: Final = b"-" + EXECUTED
+DEFERRED: Final = b"-" + TICKET  # the reply to a slow read must be claimed (:mod:`.slow_reads`)
 ROLE_CHANGED: Final = encode_error(STREAM_ENDED.text)
 # How the node's errors for EXEC begin, if it has refused nothing but EXEC itself.
 ABORTED: Final = b"-EXECABORT Transaction discarded because of: "
@@ -127,6 +128,9 @@ class Sender(Promises):
         self.dropped = 0
         self.wrote: dict[UpstreamNode, int] = {}
 
+    def fence(self) -> None:
+        """Route no further request of the client until all earlier ones are answered."""
+
     def admit(self, size: int) -> bool:
         """Return whether a reply of ``size`` bytes may be buffered, or disconnect the client."""
         if size <= LARGE_REPLY:
@@ -147,6 +151,10 @@ class Receiver:
     def take(self, request: Request, wire: bytes) -> None:
         """Take the encoded reply. The base class ignores it."""
 
+    def take_chunks(self, request: Request, chunks: list[bytes]) -> None:
+        """Take a long reply, which is no error. The first chunk has its first line."""
+        self.take(request, b"".join(chunks))
+
     def admit(self, size: int) -> bool:
         """Return whether a reply of ``size`` bytes is wanted. If not, DISCARDED replaces it."""
         return True
@@ -160,6 +168,19 @@ class Callback(Receiver):
 
     def take(self, request: Request, wire: bytes) -> None:
         self._call(wire)
+
+
+class ChunkCallback(Callback):
+    """Calls another function with the chunks of a long reply."""
+
+    def __init__(
+        self, call: Callable[[bytes], None], call_with_chunks: Callable[[list[bytes]], None]
+    ) -> None:
+        super().__init__(call)
+        self._call_with_chunks = call_with_chunks
+
+    def take_chunks(self, request: Request, chunks: list[bytes]) -> None:
+        self._call_with_chunks(chunks)
 
 
 class RequestGroup:
@@ -274,6 +295,14 @@ class Request:
         """The number of replies that the node sends for it."""
         return 1 if self.group is None else len(self.group.requests)
 
+    @property
+    def takes_chunks(self) -> bool:
+        """True if the next reply, unless it is an error, is passed on as it is."""
+        group = self.group
+        if group is None:
+            return True
+        return not group.has_terminator and len(group.replies) + 1 == len(group.requests)
+
     def encode(self) -> bytes:
         """Return what is sent."""
         return encode_request(self.argv) if self.group is None else self.group.encode()
@@ -286,6 +315,13 @@ class Request:
             self.batch.fulfill(self.index, wire)
         elif self.receiver is not None:
             self.receiver.take(self, wire)
+
+    def answer_in_chunks(self, chunks: list[bytes]) -> None:
+        """Pass a long reply on, if possible without copying it."""
+        if self.batch is not None:
+            self.batch.fulfill_chunks(self.index, chunks)
+        elif self.receiver is not None:
+            self.receiver.take_chunks(self, chunks)
 
 
 class Hold:
@@ -643,6 +679,7 @@ class Upstream:
         """Start using the socket, whose handshake is complete."""
         self.sock = sock
         self.target.is_lost = False
+        self.splitter.keeps_chunks = True
         self._wire = wire
         self._fd = sock.fileno()
         hub = self.dispatcher.hub
@@ -718,7 +755,14 @@ class Upstream:
         dispatcher.origin = self.process
         sent = self._sent
         at: i64 = self._answered
-        for wire in self.splitter.feed(data):
+        replies = self.splitter.feed(data)
+        chunks = self.splitter.chunks
+        if chunks is not None:
+            self.splitter.chunks = None
+            if chunks[0][0] in (PUSH, ERROR) or at >= len(sent) or not sent[at].takes_chunks:
+                replies[0] = b"".join(chunks)
+                chunks = None
+        for wire in replies:
             kind = wire[0]
             if kind == PUSH:
                 if self.pool.on_push is not None:
@@ -753,7 +797,13 @@ class Upstream:
             # What a stream's node has acknowledged survives it, so WAIT need not know.
             if not request.is_retryable and request.sender is not None and not self.stream:
                 request.sender.wrote[self.target] = self.last_read_ns
-            request.answer(wire)
+            if chunks is not None:
+                request.answer_in_chunks(chunks)
+                chunks = None
+            elif kind == ERROR and dispatcher.is_ticket(request, wire):
+                dispatcher.claim(self, request, wire[len(DEFERRED) : -2], sent[at:] + self.queue)
+            else:
+                request.answer(wire)
             if self.is_closed:
                 return
         if 8 * at >= len(sent) or at > MAX_ANSWERED:

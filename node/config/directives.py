@@ -127,6 +127,29 @@ NETWORK: Final[list[Directive]] = [
         "serves fast clients sooner, and takes more processor time. Only on Linux. A router's "
         "default is 0.",
     ),
+    Integer(
+        "slow-read-threshold",
+        10000,
+        -1,
+        INT_MAX,
+        "Estimated microseconds from which a forked child executes a read, such as KEYS, while "
+        "other clients are served; -1 for never.",
+    ),
+    Integer(
+        "slow-read-max-children",
+        4,
+        1,
+        64,
+        "Slow reads that are executed at the same time. Further ones wait.",
+    ),
+    Memory(
+        "slow-read-max-memory",
+        0,
+        0,
+        INT64_MAX,
+        "Bytes that all slow reads may take, beyond which the largest is ended; 0 for half of the "
+        "memory that the machine or the container has.",
+    ),
     Integer("maxclients", 10000, 1, UINT_MAX, "Clients that may be connected at the same time."),
     Bool(
         "protected-mode",

@@ -38,6 +38,7 @@ from sentrio.node.engine.component import Component
 from sentrio.node.engine.guards import Guards
 from sentrio.node.engine.meter import OVERSIZED, SizeMeter, is_oversized
 from sentrio.node.engine.observers import EngineObservers
+from sentrio.node.engine.offloading import Offloading, SlowRead
 from sentrio.node.engine.output_limits import OutputLimits
 from sentrio.node.engine.propagation import Propagation
 from sentrio.node.engine.proxies import is_shared
@@ -101,6 +102,7 @@ class Engine:
     guards          checks that reject or postpone a request before it runs
     blocking        clients that wait in a blocking command or for a postponed request
     suspension      the long-running script that has yielded to the event loop, if any
+    offloading      passes slow reads to forked children
     observers       callbacks for executed commands (MONITOR, SLOWLOG, client tracking)
     propagation     collects the changes of commands, and appends them to `command_log`
     recorder        logs the replies to a router's writes together with their changes
@@ -137,6 +139,7 @@ class Engine:
         self.guards = Guards()
         self.blocking = Blocking(self)
         self.suspension = Suspension(self)
+        self.offloading = Offloading(self)
         self.observers = EngineObservers()
         self.statistics = EngineStatistics()  # replaced by CONFIG RESETSTAT: keep no reference
         self.command_log = CommandLog()
@@ -389,6 +392,8 @@ class Engine:
             command.failed += 1
             self.statistics.count_error(error.text)
             reply = Error(error.text)
+        except SlowRead:
+            return self.offloading.take_over(session, command, argv)
         except Exception as bug:  # not `error`: mypyc types that name as ReplyError
             reply = self.report_bug(command, bug)
             command.failed += 1

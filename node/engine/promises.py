@@ -25,13 +25,35 @@ SUPPRESSED: Final = -1  # the index of a reply that the client has turned off
 class ReplyBatch:
     """Consecutive replies of one client, of which ``missing`` are still placeholders."""
 
-    __slots__ = ("promises", "replies", "missing", "size")
+    __slots__ = ("promises", "replies", "missing", "size", "chunks")
 
     def __init__(self, promises: Promises, replies: list[bytes]) -> None:
         self.promises = promises
         self.replies = replies
         self.missing = 0
         self.size = 0  # bytes of the fulfilled replies
+        # By index, what follows the first chunk of a long reply. None: the batch has no such reply.
+        self.chunks: dict[int, list[bytes]] | None = None
+
+    def fulfill_chunks(self, index: int, chunks: list[bytes]) -> None:
+        """Like :meth:`fulfill`, for a reply that would take too long to join."""
+        promises = self.promises
+        if index != SUPPRESSED and not promises.session.killed:
+            if self.chunks is None:
+                self.chunks = {}
+            rest = self.chunks[index] = chunks[1:]
+            size: int = sum(map(len, rest))
+            self.size += size
+            promises.received += size
+            promises.reply_size += size
+        self.fulfill(index, chunks[0])
+
+    def insert_chunks(self) -> None:
+        """Put the chunks among the replies, which are complete and about to be sent."""
+        if self.chunks is not None:
+            for index in sorted(self.chunks, reverse=True):
+                self.replies[index + 1 : index + 1] = self.chunks[index]
+            self.promises.session.has_large_parts = True
 
     def fulfill(self, index: int, wire: bytes) -> None:
         """Store the encoded reply at ``index``, or discard it if the index is SUPPRESSED."""
@@ -138,6 +160,7 @@ class Promises:
             self._current = None
             if not batches and not current.missing:
                 self.reply_size = 0
+                current.insert_chunks()
                 return
             batches.append(current)
             session.out = []
@@ -149,6 +172,7 @@ class Promises:
         while batches and not batches[0].missing:
             batch = batches.popleft()
             self.reply_size -= batch.size
+            batch.insert_chunks()
             replies = batch.replies
             if session.out:
                 session.out += replies

@@ -9,6 +9,10 @@ Disconnecting a proxy would fail the requests of all its clients. So `client-out
 applies to each reply alone, which is replaced by an error, and the hub executes no further requests
 while many replies are unsent.
 
+A slow read (:mod:`.offloading`) would hold up all replies behind it. So its child is forked in its
+turn, and the reply is ``-DEFERRED <ticket>``. The proxy claims the real one on another connection,
+with ``CLUSTER COMPLETIONS CLAIM <ticket>``. If no child is free, the read is refused.
+
 ``HELLO protover PROXY`` both declares a connection to be a proxy's, and lets it continue. It is an
 option of HELLO because every user may send that. Redis has no such option.
 """
@@ -35,6 +39,13 @@ STOPPED: Final = Error(b"TRYAGAIN An earlier request on this connection was refu
 # Precedes the error of a script that has written, so that no text of its choice can make the proxy
 # repeat it. The proxy removes it.
 EXECUTED: Final = b"EXECUTED "
+TICKET: Final = b"DEFERRED "
+UNKNOWN_TICKET: Final = Error(b"TRYAGAIN The ticket of the slow read has expired")
+CROWDED: Final = Error(b"TRYAGAIN All children for slow reads are busy")
+CANCELLED: Final = Error(
+    b"ERR The slow read was cancelled, because the client has closed its side of the connection. "
+    b"Keep that open until the reply has arrived."
+)
 
 ROUTER_NAME: Final = b"sentrio-router"  # of all connections that a router opens
 # The names that a sentinel gives to its two connections to a server (``setClientName`` in Redis's

@@ -118,6 +118,7 @@ class Session:
         "marks",
         "stream",
         "deferred",
+        "defers_messages",
         "reply_mode",
         "socket",
         "wake",
@@ -177,6 +178,7 @@ class Session:
         self.stream: RecordedStream | None = None  # GATE_STREAM is set if and only if there is one
         # Messages that the running command has caused for this client. They follow its reply.
         self.deferred: list[bytes] = []
+        self.defers_messages = False  # so do all others, while a child executes its slow read
         self.reply_mode = REPLY_ON  # GATE_REPLY is set while this is anything else
 
         # The connection. The hub sets these fields when a client connects. The link to a master
@@ -294,7 +296,7 @@ class Session:
         engine sends it only if ``gate`` is not 0, so every client that may receive messages must
         have a bit set (GATE_SUBSCRIBED, GATE_NO_KEYSPACE, GATE_PUSHED).
         """
-        if self.running is not None:
+        if self.running is not None or self.defers_messages:
             self.deferred.append(wire)
             return
         if self.closing:

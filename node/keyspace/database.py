@@ -58,6 +58,7 @@ APPLYING_MASTER_STREAM: Final = 1 << 3
 # A script is suspended, and other code is running. Only `Suspension.pause` refers to this.
 SCRIPT_SUSPENDED: Final = 1 << 4
 UNCONFIRMED_MASTER: Final = 1 << 5  # with sync-replication, another node may be the real master
+READ_OFFLOADED: Final = 1 << 6  # this is the child of a slow read, whose changes would be lost
 # For these reasons, expired keys are not even hidden.
 EXPIRED_KEYS_VISIBLE: Final = LOADING_DATA | APPLYING_MASTER_STREAM
 

@@ -67,6 +67,7 @@ class Keyspace:
         "lrm",
         "touches_keys",
         "is_shared",
+        "_children",
         "dirty",
         "pending",
         "notify_flags",
@@ -104,6 +105,7 @@ class Keyspace:
         self.lfu_decay_minutes = 1
         self.touches_keys = True  # False while a command must not update access clocks (NO-TOUCH)
         self.is_shared = False  # see `set_shared`
+        self._children: set[object] = set()
         set_tables_shared(False)  # an earlier server in this process may have ended during a save
 
         # Changes, which the engine settles after each command.
@@ -190,13 +192,17 @@ class Keyspace:
             used += db.memory
         return used
 
-    def set_shared(self, is_shared: bool) -> None:
-        """Set whether a forked child shares the memory.
+    def set_shared(self, is_shared: bool, child: object = None) -> None:
+        """Set whether a forked child shares the memory. None is the child for persistence.
 
-        While it does, reads do not update access clocks, which would cause copy-on-write.
+        While any does, reads do not update access clocks, which would cause copy-on-write.
         """
-        self.is_shared = is_shared
-        set_tables_shared(is_shared)
+        if is_shared:
+            self._children.add(child)
+        else:
+            self._children.discard(child)
+        self.is_shared = len(self._children) > 0
+        set_tables_shared(self.is_shared)
 
     def inhibit_expiry(self, reason: int, on: bool) -> None:
         """Add or remove a reason, such as LOADING_DATA, not to delete expired keys."""

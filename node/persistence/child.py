@@ -19,7 +19,6 @@ import signal
 import time
 import traceback
 from collections.abc import Callable, Sequence
-from pathlib import Path
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
@@ -27,6 +26,7 @@ from sentrio.node.engine.information import Fields, Section
 from sentrio.node.keyspace.key_table import enter_fork_child
 from sentrio.node.system.log import NOTICE, ROLE_STARTING, VERBOSE
 from sentrio.node.system.scheduling import Scheduling
+from sentrio.node.system.usage import private_dirty
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -311,15 +311,3 @@ class ForkChild(Component):
 
     def _collect_stats(self) -> Fields:
         return [("latest_fork_usec", self.fork_ns // 1000), ("total_forks", self.forks)]
-
-
-def private_dirty() -> int:
-    """Return the bytes of memory that no other process shares; 0 if that is unavailable."""
-    try:
-        text = Path("/proc/self/smaps_rollup").read_text(encoding="ascii")
-    except OSError:
-        return 0
-    for line in text.splitlines():
-        if line.startswith("Private_Dirty:"):
-            return int(line.split()[1]) * 1024
-    return 0

@@ -7,6 +7,7 @@ from typing import Final
 from sentrio.node.engine.arguments import NO_SUCH_KEY, SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.offloading import LIST_NS, offload, offload_elements
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_GENERIC
 from sentrio.node.keyspace.key_table import CLOCK_MASK
@@ -14,7 +15,7 @@ from sentrio.node.protocol.number import MAX_INTEGER
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
 from sentrio.node.rdb.format import RdbError
 from sentrio.node.rdb.payload import DumpError, dump, is_portable, load, serialized_size
-from sentrio.node.structures.collection import Value
+from sentrio.node.structures.collection import Collection, Value
 
 GROUP: Final = Group("generic")
 
@@ -22,6 +23,7 @@ BUSY_KEY: Final = b"BUSYKEY Target key name already exists."
 BAD_PAYLOAD: Final = b"ERR DUMP payload version or checksum are wrong"
 BAD_DATA: Final = b"ERR Bad data format"
 
+COMPRESSION_NS: Final = 4  # for each byte of a string
 # Redis's LRU clock has 24 bits. An idle time that exceeds the clock's current value is replaced by
 # half its range.
 CLAMPED_IDLE_SECONDS: Final = 1 << 23
@@ -42,6 +44,10 @@ def dump_key(ctx: Session, argv: list[bytes]) -> Reply:
     value = ctx.db.find(argv[1])
     if value is None:
         return None
+    if isinstance(value, Collection):
+        offload_elements(ctx, value, len(value), LIST_NS)
+    else:
+        offload(ctx, len(value) * COMPRESSION_NS)
     return dump(ctx.db.keyspace.types.codecs, value, ctx.engine.config.boolean("rdbcompression"))
 
 

@@ -13,6 +13,7 @@ from mypy_extensions import i64
 PUSH: Final = 62  # >
 ERROR: Final = 45  # -
 MAX_HEADER_BYTES: Final = 32  # no line with a length or a count is longer
+MAX_JOINED_REPLY_BYTES: Final = 1024 * 1024  # joining more would block a router's other clients
 
 
 class MalformedReply(ValueError):
@@ -22,17 +23,30 @@ class MalformedReply(ValueError):
 class ReplySplitter:
     r"""Splits the RESP2 or RESP3 output of one connection into replies.
 
-    ``size`` is the number of bytes buffered for an incomplete reply.
+    ``size`` is the number of bytes buffered for an incomplete reply. While ``keeps_chunks`` is set,
+    a long reply is not joined: :meth:`feed` returns only its first chunk, as the first reply, and
+    the caller must remove all of them from ``chunks``.
 
     >>> splitter = ReplySplitter()
     >>> splitter.feed(b"+OK\r\n*1\r\n"), splitter.feed(b":7\r\n")
     ([b'+OK\r\n'], [b'*1\r\n:7\r\n'])
     """
 
-    __slots__ = ("size", "_parts", "_substitute", "_rest", "_missing", "_skip")
+    __slots__ = (
+        "size",
+        "keeps_chunks",
+        "chunks",
+        "_parts",
+        "_substitute",
+        "_rest",
+        "_missing",
+        "_skip",
+    )
 
     def __init__(self) -> None:
         self.size = 0
+        self.keeps_chunks = False
+        self.chunks: list[bytes] | None = None
         self._parts: list[bytes] = []  # the beginning of an incomplete reply
         self._substitute = b""  # replaces that reply if it was discarded; otherwise empty
         self._rest = b""  # an incomplete line, which follows the parts
@@ -69,7 +83,11 @@ class ReplySplitter:
                     reply = data[begin:at]
                     if self._parts:
                         self._parts.append(reply)
-                        reply = self._substitute or b"".join(self._parts)
+                        if self.keeps_chunks and self.size > MAX_JOINED_REPLY_BYTES:
+                            self.chunks = self._parts
+                            reply = self._parts[0]
+                        else:
+                            reply = self._substitute or b"".join(self._parts)
                         self._parts = []
                         self._substitute = b""
                         self.size = 0

@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import RequestParser
@@ -13,6 +13,9 @@ from sentrio.node.system.wire import SocketWire, Wire
 
 if TYPE_CHECKING:
     from sentrio.node.server.hub import Hub
+
+# A client that closes only its sending side does that right after its last request.
+MAX_HALF_CLOSE_DELAY_MS: Final = 500
 
 
 class Connection:
@@ -33,6 +36,7 @@ class Connection:
         "is_throttled",
         "unparsed",
         "input_ended",
+        "input_ended_ms",
         "output_lost",
         "watched",
         "closed",
@@ -63,11 +67,24 @@ class Connection:
         # Data received after a login that another server is still checking.
         self.unparsed = b""
         self.input_ended = False  # the client has closed its side, or the connection is broken
+        self.input_ended_ms = 0  # when that was noticed, by the wall clock
         self.output_lost = False  # the connection is broken: discard all replies
         self.watched = 0  # the events that the poller reports; 0: the socket is not registered
         self.closed = False  # the hub has dropped the connection
         # Sends TLS close_notify before the socket is closed. None: the connection is not encrypted.
         self.shutdown_tls: Callable[[], None] | None = None
+
+    @property
+    def is_abandoned(self) -> bool:
+        """True if the client has given up waiting for its replies, as far as one can tell.
+
+        TCP shows the difference to a client that has closed only its sending side when something is
+        sent. Until then, the time of the close must do. A proxy never closes only one side.
+        """
+        if self.closed or self.output_lost:
+            return True
+        delay_ms = self.input_ended_ms - self.session.last_read_ms
+        return self.input_ended and (self.session.is_proxy or delay_ms > MAX_HALF_CLOSE_DELAY_MS)
 
     def wake(self) -> None:
         """Schedule the connection in the hub, after a message was queued or a wait has ended."""

@@ -56,6 +56,7 @@ UNAUTHENTICATED_READ_SIZE: Final = 1024
 MAX_FORWARDED_BYTES: Final = 1024 * 1024
 MAX_WRITE_BYTES: Final = 64 * 1024  # NET_MAX_WRITES_PER_EVENT: then other clients are served
 MAX_SEPARATE_PARTS: Final = 6  # unsent reply parts beyond this number are joined
+MAX_JOINED_BYTES: Final = 4 * 1024 * 1024  # unless copying them would block other clients
 MAX_ACCEPTS_PER_EVENT: Final = 1000
 # The maximum number of reads that discard unread requests before a connection is closed.
 MAX_DISCARD_READS: Final = 64
@@ -581,6 +582,7 @@ class Hub:
         """
         session = connection.session
         connection.input_ended = True
+        connection.input_ended_ms = self.engine.keyspace.now
         waits = connection.backlog or connection.unsent or session.out or session.blocked
         if session.client_class == CLASS_REPLICA or not (waits or not session.no_pending_replies):
             self.drop(connection)
@@ -837,11 +839,12 @@ class Hub:
             self.drop(connection)
             return
         if connection.unsent:
-            connection.unsent.append(data)
+            if size:
+                connection.unsent.append(data)
             session.out_size += size
         else:
             try:
-                sent = connection.wire.send(data)
+                sent = connection.wire.send(data) if size else 0
             except (BlockingIOError, InterruptedError):
                 sent = 0
             except OSError:
@@ -869,7 +872,8 @@ class Hub:
             self.drop(connection)
             return
         sent = 0
-        if not connection.unsent:
+        is_long = size > MAX_JOINED_BYTES and len(parts) > MAX_SEPARATE_PARTS
+        if not connection.unsent and not is_long:
             try:
                 sent = connection.wire.gather(parts)
             except (BlockingIOError, InterruptedError):
@@ -886,7 +890,9 @@ class Hub:
                     session.on_drained()
                 return
         session.out_size += size - sent
-        if len(parts) > MAX_SEPARATE_PARTS:
+        if is_long:
+            parts = _join_short(parts)
+        elif len(parts) > MAX_SEPARATE_PARTS:
             parts = [b"".join(parts)]
         for part in parts:
             if sent < len(part):
@@ -979,6 +985,18 @@ class Hub:
         self.poller.close()
         self._wake_receiver.close()
         self._wake_sender.close()
+
+
+def _join_short(parts: list[bytes]) -> list[bytes]:
+    """Join each run of parts that are too short for a system call of their own."""
+    joined: list[bytes] = []
+    start = 0
+    for at in range(len(parts)):
+        if len(parts[at]) > LARGE_REPLY:
+            joined += (b"".join(parts[start:at]), parts[at])
+            start = at + 1
+    joined.append(b"".join(parts[start:]))
+    return joined
 
 
 def _discard_unread(connection: Connection) -> None:

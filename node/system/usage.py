@@ -64,6 +64,18 @@ class ResidentMemory:
         return self._bytes
 
 
+def private_dirty(pid: int | str = "self") -> int:
+    """Return the bytes of a process's memory that no other shares; 0 if that is unavailable."""
+    try:
+        text = Path(f"/proc/{pid}/smaps_rollup").read_text(encoding="ascii")
+    except OSError:
+        return 0
+    for line in text.splitlines():
+        if line.startswith("Private_Dirty:"):
+            return int(line.split()[1]) * 1024
+    return 0
+
+
 def total_memory() -> int:
     """Return the machine's RAM in bytes."""
     return os.sysconf("SC_PHYS_PAGES") * _PAGE

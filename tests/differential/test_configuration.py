@@ -34,6 +34,7 @@ FURTHER_VALUES = {
 # Directives that neither Redis nor Valkey has.
 OWN = {
     "busy-poll-us",
+    *("slow-read-threshold", "slow-read-max-children", "slow-read-max-memory"),
     *("metrics-port", "metrics-bind"),
     *("cluster-announce-for", "cluster-transaction-max-bytes"),
     *("cluster", "router-port", "router-timeout", "router-split", "router-order"),

@@ -39,7 +39,7 @@ class CompletionCommands(Component):
         doc_flags=("syscmd",),
     )
     def completions(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Execute OPEN, ``ACK count [KEEP index ...]`` or ``FETCH stream index``.
+        """Execute OPEN, ``ACK count [KEEP index ...]``, ``FETCH stream index`` or ``CLAIM ticket``.
 
         It has the flag ``no_auth`` so that every user may send it, but it does need a login.
         """
@@ -66,4 +66,7 @@ class CompletionCommands(Component):
                 return log.fetch(ctx, argv[3], integer(argv[4]))
             except ValueError:
                 raise ReplyError(b"ERR Invalid stream ID. Use the reply to OPEN.") from None
+        offloader = self.engine.offloading.offloader
+        if word == b"CLAIM" and len(argv) == 4 and offloader is not None:
+            return offloader.claim(ctx, argv, argv[3])
         raise ReplyError(SYNTAX_ERROR)

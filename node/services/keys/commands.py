@@ -6,6 +6,7 @@ at once, but a large value is freed in steps afterwards. So DEL and UNLINK diffe
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
 
 from sentrio.node.engine.arguments import (
@@ -20,6 +21,7 @@ from sentrio.node.engine.arguments import (
 )
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.offloading import LIST_NS, LOOKUP_NS, UNKNOWN_COUNT, BatchedArray, offload
 from sentrio.node.engine.options import ScanOptions, scan_cursor, scan_options, scan_reply
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_GENERIC, KEYS_PER_BATCH, Database
@@ -30,6 +32,8 @@ from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
 from sentrio.node.structures.collection import Value
 
 GROUP: Final = Group("generic")
+
+KEYS_PER_CHUNK: Final = 1024  # that the child of a slow KEYS encodes at once
 
 BAD_DATABASE: Final = b"ERR DB index is out of range"
 SAME_OBJECT: Final = b"ERR source and destination objects are the same"
@@ -302,18 +306,28 @@ def copy(ctx: Session, argv: list[bytes]) -> Reply:
 )
 def list_keys(ctx: Session, argv: list[bytes]) -> Reply:
     match = None if argv[1] == b"*" else pattern.compile(argv[1])
+    db = ctx.db
+    if offload(ctx, db.count * LIST_NS):
+        count = count_listed(db) if match is None and not db.volatile else UNKNOWN_COUNT
+        return BatchedArray(_find_matches(db, match, KEYS_PER_CHUNK), count)
     max_keys = max_reply_items(ctx)
     found: list[bytes] = []
-    db = ctx.db
-    slot = 0
-    while slot < db.table.size and len(found) < max_keys:
-        slot, names = db.table.keys(slot, KEYS_PER_BATCH)
-        found += [
-            name
-            for name in select_listed(db, names)
-            if (match is None or match(name)) and not (db.volatile and db.is_expired(name))
-        ]
+    for names in _find_matches(db, match, KEYS_PER_BATCH):
+        found += names
+        if len(found) >= max_keys:
+            break
     return found
+
+
+def _find_matches(db: Database, match: pattern.Matcher | None, count: int) -> Iterator[list[bytes]]:
+    """Yield the matching keys that have not expired, out of about ``count`` keys at a time."""
+    slot = 0
+    while slot < db.table.size:
+        slot, names = db.table.keys(slot, count)
+        names = select_listed(db, names)
+        if match is not None:
+            names = list(filter(match, names))
+        yield [name for name in names if not db.is_expired(name)] if db.volatile else names
 
 
 @GROUP.command(
@@ -330,6 +344,7 @@ def list_keys(ctx: Session, argv: list[bytes]) -> Reply:
 def scan(ctx: Session, argv: list[bytes]) -> Reply:
     cursor = scan_cursor(argv[1])
     options = scan_options(argv, 2, takes_type=True)
+    offload(ctx, min(options.count, ctx.db.count) * LOOKUP_NS)
     cursor, found = ctx.db.table.scan(cursor, options.count)
     return scan_reply(cursor, choose_keys(ctx.db, found, options))
 

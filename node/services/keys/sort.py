@@ -12,11 +12,13 @@ from sentrio.node.engine.arguments import SYNTAX_ERROR, WRONG_TYPE, cut_at_nul
 from sentrio.node.engine.command import Group, key, keys_unknown
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.meter import OVERSIZED, reply_size
+from sentrio.node.engine.offloading import LIST_NS, LOOKUP_NS, SORT_NS, offload_elements
 from sentrio.node.engine.options import take_limit
 from sentrio.node.engine.session import GATE_RESTRICTED, Session
-from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_LIST, Database
+from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_KEY_MISS, EVENT_LIST, Database
 from sentrio.node.protocol.number import LEADING_SPACE, parse_float
 from sentrio.node.protocol.resp import Reply, ReplyError
+from sentrio.node.structures.collection import Collection
 from sentrio.node.types.hash.commands import expire_fields_if_needed
 from sentrio.node.types.hash.value import Hash
 from sentrio.node.types.list.value import List
@@ -157,6 +159,17 @@ def _in_order(db: Database, elements: Sequence[bytes], options: SortOptions) -> 
     ]
 
 
+def _offload_if_slow(ctx: Session, value: Collection, chosen: int, options: SortOptions) -> None:
+    """Leave a slow SORT, which returns ``chosen`` elements, to a child."""
+    follows = options.by is not None or len(options.get) > 0
+    # A child could not send the events for missing keys.
+    if options.store is not None or (follows and ctx.db.keyspace.notify_flags & EVENT_KEY_MISS):
+        return
+    offload_elements(ctx, value, chosen, LIST_NS + LOOKUP_NS * len(options.get))
+    if not options.unsorted or type(value) is Set:
+        offload_elements(ctx, value, len(value), LIST_NS if options.unsorted else SORT_NS)
+
+
 def _select(ctx: Session, name: bytes, options: SortOptions) -> list[bytes]:
     """Return the elements that the options select, in order."""
     db = ctx.db
@@ -171,6 +184,7 @@ def _select(ctx: Session, name: bytes, options: SortOptions) -> list[bytes]:
     if type(value) is SortedSet:
         # Redis converts it to a skiplist permanently.
         value.compact = False
+    _offload_if_slow(ctx, value, stop - start, options)
     # The order of a set differs from server to server. Replicas must store the same list, and as in
     # Redis, a script gets the same reply everywhere.
     is_reproducible = options.store is not None or ctx.caller is not None

@@ -14,6 +14,13 @@ from sentrio.node.engine.arguments import (
     integer,
 )
 from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.offloading import (
+    LIST_NS,
+    LOOKUP_NS,
+    BatchedArray,
+    join_buckets,
+    offload_elements,
+)
 from sentrio.node.engine.options import parse_random_pairs, scan_cursor, scan_options, scan_reply
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_HASH, EXPIRED_KEYS_VISIBLE, Database
@@ -353,9 +360,13 @@ def hgetall(ctx: Session, argv: list[bytes]) -> Reply:
         return Map([])
     if type(value) is not Hash:
         raise ReplyError(WRONG_TYPE)
+    is_child = offload_elements(ctx, value, len(value.fields), 2 * LIST_NS)
     if value.deadlines is not None:
         value = _without_expired(ctx.db, argv[1], value)
-    return Map(value.fields.entries(ALL_BUCKETS))
+    fields = value.fields
+    if is_child:
+        return BatchedArray(join_buckets(fields.entries, fields.size), 2 * len(fields), b"%")
+    return Map(fields.entries(ALL_BUCKETS))
 
 
 @GROUP.command(
@@ -371,9 +382,13 @@ def hgetall(ctx: Session, argv: list[bytes]) -> Reply:
 )
 def hkeys(ctx: Session, argv: list[bytes]) -> Reply:
     value = find_typed(ctx.db, argv[1], Hash)
-    return (
-        [] if value is None else _without_expired(ctx.db, argv[1], value).fields.names(ALL_BUCKETS)
-    )
+    if value is None:
+        return []
+    is_child = offload_elements(ctx, value, len(value.fields), LIST_NS)
+    fields = _without_expired(ctx.db, argv[1], value).fields
+    if is_child:
+        return BatchedArray(join_buckets(fields.names, fields.size), len(fields))
+    return fields.names(ALL_BUCKETS)
 
 
 @GROUP.command(
@@ -389,9 +404,13 @@ def hkeys(ctx: Session, argv: list[bytes]) -> Reply:
 )
 def hvals(ctx: Session, argv: list[bytes]) -> Reply:
     value = find_typed(ctx.db, argv[1], Hash)
-    return (
-        [] if value is None else _without_expired(ctx.db, argv[1], value).fields.values(ALL_BUCKETS)
-    )
+    if value is None:
+        return []
+    is_child = offload_elements(ctx, value, len(value.fields), LIST_NS)
+    fields = _without_expired(ctx.db, argv[1], value).fields
+    if is_child:
+        return BatchedArray(join_buckets(fields.values, fields.size), len(fields))
+    return fields.values(ALL_BUCKETS)
 
 
 @GROUP.command(
@@ -466,6 +485,7 @@ def hscan(ctx: Session, argv: list[bytes]) -> Reply:
     if value is None:
         return scan_reply(0, [])
     options = scan_options(argv, 3, flag=b"novalues")
+    offload_elements(ctx, value, min(options.count, len(value.fields)), LOOKUP_NS)
     next_cursor, fields = value.scan(cursor, options.count)
     if (
         value.min_deadline <= ctx.now
@@ -507,6 +527,7 @@ def hrandfield(ctx: Session, argv: list[bytes]) -> Reply:
     value = find_typed(db, argv[1], Hash)
     if value is None or count == 0:
         return []
+    offload_elements(ctx, value, max(-count, min(count, len(value.fields))), LOOKUP_NS)
     value = _without_expired(db, argv[1], value)
     if not len(value.fields):
         return []

@@ -5,6 +5,7 @@ The blocking variants in :mod:`.blocking` reuse the pop and move helpers defined
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from sys import maxsize
 from typing import Final
 
@@ -24,6 +25,7 @@ from sentrio.node.engine.arguments import (
 )
 from sentrio.node.engine.command import Group, key, keys_counted
 from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.offloading import COPY_NS, BatchedArray, offload_elements, split_range
 from sentrio.node.engine.options import parse_multi_pop
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_LIST, Database
@@ -32,6 +34,8 @@ from sentrio.node.protocol.resp import NULL_ARRAY, OK, Encoded, Reply, ReplyErro
 from sentrio.node.types.list.value import List
 
 GROUP: Final = Group("list")
+
+NEAR_ELEMENTS: Final = 50_000  # LPOS is not slow if it finds its matches among so many
 
 # Maps each keyword to whether it means the left end.
 ENDS: Final = {b"left": True, b"right": False}
@@ -258,7 +262,14 @@ def lrange(ctx: Session, argv: list[bytes]) -> Reply:
         return []
     if ctx.wake is None:  # The caller is a script, which needs objects, not RESP.
         return value.range(start, stop)
+    if offload_elements(ctx, value, stop - start, COPY_NS):
+        return BatchedArray(_encode_batches(value, start, stop), stop - start)
     return Encoded(value.encode(start, stop))
+
+
+def _encode_batches(value: List, start: int, stop: int) -> Iterator[Reply]:
+    for first, end in split_range(value, start, stop):
+        yield Encoded(value.encode(first, end))
 
 
 def _normalize_range(start: int, stop: int, count: int) -> tuple[int, int]:
@@ -299,11 +310,16 @@ def lpos(ctx: Session, argv: list[bytes]) -> Reply:
         else:
             raise ReplyError(SYNTAX_ERROR)
     value = find_typed(ctx.db, argv[1], List)
-    if count >= 0:
-        return [] if value is None else value.find(argv[2], rank, count, maxlen)
     if value is None:
-        return None
-    found = value.find(argv[2], rank, 1, maxlen)
+        return [] if count >= 0 else None
+    wanted = 1 if count < 0 else count
+    length = min(maxlen or value.count, value.count)
+    found = value.find(argv[2], rank, wanted, min(length, NEAR_ELEMENTS))
+    if length > NEAR_ELEMENTS and not 0 < wanted <= len(found):
+        offload_elements(ctx, value, length, COPY_NS)
+        found = value.find(argv[2], rank, wanted, length)
+    if count >= 0:
+        return found
     return found[0] if found else None
 
 

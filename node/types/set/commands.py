@@ -22,6 +22,14 @@ from sentrio.node.engine.arguments import (
 )
 from sentrio.node.engine.command import Group, key, keys_counted
 from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.offloading import (
+    LIST_NS,
+    LOOKUP_NS,
+    BatchedArray,
+    join_buckets,
+    offload,
+    offload_elements,
+)
 from sentrio.node.engine.options import scan_cursor, scan_options, scan_reply
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_SET
@@ -217,7 +225,12 @@ def smismember(ctx: Session, argv: list[bytes]) -> Reply:
 )
 def smembers(ctx: Session, argv: list[bytes]) -> Reply:
     value = find_typed(ctx.db, argv[1], Set)
-    return SetReply([] if value is None else value.members())
+    if value is None:
+        return SetReply([])
+    elements = value.elements
+    if offload_elements(ctx, value, len(elements), LIST_NS) and elements.encoding != INTSET:
+        return BatchedArray(join_buckets(elements.names, elements.size), len(elements), b"~")
+    return SetReply(value.members())
 
 
 @GROUP.command(
@@ -237,6 +250,7 @@ def sscan(ctx: Session, argv: list[bytes]) -> Reply:
     if value is None:
         return scan_reply(0, [])
     options = scan_options(argv, 3)
+    offload_elements(ctx, value, min(options.count, len(value.elements)), LOOKUP_NS)
     next_cursor, members = value.scan(cursor, options.count)
     if options.match is not None:
         members = list(filter(options.match, members))
@@ -334,6 +348,7 @@ def srandmember(ctx: Session, argv: list[bytes]) -> Reply:
     value = find_typed(db, argv[1], Set)
     if value is None or count == 0:
         return []
+    offload_elements(ctx, value, max(-count, min(count, len(value.elements))), LOOKUP_NS)
     if count < 0:
         return value.random_members(rng, -count)
     if count >= len(value.elements):
@@ -347,6 +362,15 @@ def srandmember(ctx: Session, argv: list[bytes]) -> Reply:
 def _find_all(ctx: Session, names: Sequence[bytes]) -> list[Set | None]:
     db = ctx.db
     return [find_typed(db, name, Set) for name in names]
+
+
+def _offload_if_slow(ctx: Session, walked: Sequence[Set | None], lookups: int) -> None:
+    """Leave a slow operation to a child. It looks up each member of ``walked`` so many times."""
+    cost_ns = 0
+    for value in walked:
+        if value is not None:
+            cost_ns += len(value.elements) * LIST_NS * (1 + lookups) + value.memory
+    offload(ctx, cost_ns)
 
 
 def _store(ctx: Session, name: bytes, members: Members | None, form: int, event: bytes) -> int:
@@ -390,6 +414,7 @@ def _intersection_operands(sets: list[Set | None]) -> tuple[Set | None, list[Mem
 )
 def sinter(ctx: Session, argv: list[bytes]) -> Reply:
     smallest, others = _intersection_operands(_find_all(ctx, argv[1:]))
+    _offload_if_slow(ctx, [smallest], len(others))
     return SetReply([] if smallest is None else smallest.elements.combine(INTERSECTION, others))
 
 
@@ -406,6 +431,7 @@ def sinter(ctx: Session, argv: list[bytes]) -> Reply:
 def sintercard(ctx: Session, argv: list[bytes]) -> Reply:
     names, limit, _ = _parse_cardinality(argv, False)
     smallest, others = _intersection_operands(_find_all(ctx, names))
+    _offload_if_slow(ctx, [smallest], len(others))
     return 0 if smallest is None else smallest.elements.count(INTERSECTION, others, limit)
 
 
@@ -458,7 +484,9 @@ def sinterstore(ctx: Session, argv: list[bytes]) -> Reply:
     tips=["nondeterministic_output_order"],
 )
 def sunion(ctx: Session, argv: list[bytes]) -> Reply:
-    found = [value.elements for value in _find_all(ctx, argv[1:]) if value is not None]
+    sets = _find_all(ctx, argv[1:])
+    _offload_if_slow(ctx, sets, 1)
+    found = [value.elements for value in sets if value is not None]
     return SetReply(found[0].combine(UNION, found[1:]) if found else [])
 
 
@@ -478,10 +506,12 @@ def sunioncard(ctx: Session, argv: list[bytes]) -> Reply:
     if not found:
         return 0
     if approximate:
+        _offload_if_slow(ctx, found, 1)
         return _estimate_union(found, limit)
     largest = max(found, key=len)
     if limit <= len(largest):
         return limit
+    _offload_if_slow(ctx, found, 1)
     others = [value.elements for value in found if value is not largest]
     return largest.elements.count(UNION, others, limit)
 
@@ -545,6 +575,7 @@ def _difference_operands(sets: list[Set | None]) -> tuple[Set | None, list[Membe
 )
 def sdiff(ctx: Session, argv: list[bytes]) -> Reply:
     first, others = _difference_operands(_find_all(ctx, argv[1:]))
+    _offload_if_slow(ctx, [first], len(others))
     return SetReply([] if first is None else first.elements.combine(DIFFERENCE, others))
 
 
@@ -561,6 +592,7 @@ def sdiff(ctx: Session, argv: list[bytes]) -> Reply:
 def sdiffcard(ctx: Session, argv: list[bytes]) -> Reply:
     names, limit, _ = _parse_cardinality(argv, False)
     first, others = _difference_operands(_find_all(ctx, names))
+    _offload_if_slow(ctx, [first], len(others))
     return 0 if first is None else first.elements.count(DIFFERENCE, others, limit)
 
 

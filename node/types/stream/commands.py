@@ -6,6 +6,7 @@ A replica therefore keeps the same entries even if its block boundaries differ.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
 
 from librt.strings import BytesWriter
@@ -22,6 +23,7 @@ from sentrio.node.engine.arguments import (
 )
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.offloading import LOOKUP_NS, BatchedArray, offload_elements
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_STREAM
 from sentrio.node.protocol.resp import (
@@ -655,6 +657,53 @@ def _read_range(ctx: Session, argv: list[bytes], start: int, end: int, reverse: 
         return []
     if count == 0:
         return NULL_ARRAY
+    if offload_range(ctx, value, start, end, count):
+        return _read_in_batches(value, start, end, count, reverse)
     if reverse:
         return encode_entries(value.read_reverse(start, end, count))
     return encode_entries(value.read(start, end, count))
+
+
+def offload_range(ctx: Session, value: Stream, low: int, high: int, limit: int) -> bool:
+    """Offload a read of up to ``limit`` entries from ``low`` to ``high``, if it is slow."""
+    if not value.length:
+        return False
+    count = min(limit, value.length)
+    upper_ns = count * (LOOKUP_NS + value.memory // value.length)
+    if upper_ns < ctx.engine.offloading.threshold_ns:
+        return False
+    start, stop = value.find_blocks(low, high)
+    count = min(count, (stop - start) * value.length // len(value.blocks))
+    return offload_elements(ctx, value, count, LOOKUP_NS)
+
+
+def _read_in_batches(value: Stream, low: int, high: int, limit: int, reverse: bool) -> BatchedArray:
+    """Return the reply of XRANGE or XREVRANGE, with one batch for each block."""
+    start, stop = value.find_blocks(low, high)
+    count = 0
+    for at in range(start, stop):
+        block = value.blocks[at]
+        if start < at < stop - 1:
+            count += block.live
+        else:
+            found: list[StreamEntry] = []
+            block.read(low, high, block.live, found)
+            count += len(found)
+    count = min(count, limit)
+    indices = range(stop - 1, start - 1, -1) if reverse else range(start, stop)
+    return BatchedArray(_encode_blocks(value, indices, low, high, count, reverse), count)
+
+
+def _encode_blocks(
+    value: Stream, indices: range, low: int, high: int, count: int, reverse: bool
+) -> Iterator[Reply]:
+    for at in indices:
+        if not count:
+            return
+        found: list[StreamEntry] = []
+        if reverse:
+            value.blocks[at].read_reverse(low, high, count, found)
+        else:
+            value.blocks[at].read(low, high, count, found)
+        count -= len(found)
+        yield encode_entries(found)

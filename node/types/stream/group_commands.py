@@ -18,6 +18,7 @@ from sentrio.node.engine.arguments import (
 )
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.offloading import SORT_NS, offload
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_STREAM
 from sentrio.node.protocol.number import MAX_INTEGER
@@ -430,6 +431,7 @@ def xpending(ctx: Session, argv: list[bytes]) -> Reply:
         if consumer is None:
             return []
         pending = consumer.pending
+    offload(ctx, min(count, len(pending)) * SORT_NS)
     found: list[Reply] = []
     now = ctx.now
     pel_entry = pending.seek(start)

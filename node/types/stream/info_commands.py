@@ -13,6 +13,7 @@ from sentrio.node.engine.arguments import (
     subcommand_error,
 )
 from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.offloading import SORT_NS, offload
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Map, Reply, ReplyError
 from sentrio.node.types.stream.commands import encode_entries
@@ -65,6 +66,9 @@ def xinfo_stream(ctx: Session, argv: list[bytes]) -> Reply:
             count = DEFAULT_FULL_COUNT
         elif count == 0:
             count = UNLIMITED
+    if count:
+        pending = sum([min(count, len(group.pending)) for group in value.groups.values()])
+        offload(ctx, (min(count, value.length) + 2 * pending) * SORT_NS)
     items: list[Reply] = [
         *(b"length", value.length),
         *(b"radix-tree-keys", len(value.blocks)),

@@ -26,7 +26,7 @@ from sentrio.node.protocol.resp import (
     ReplyError,
     encode,
 )
-from sentrio.node.types.stream.commands import encode_entries, stream_id, write_entry
+from sentrio.node.types.stream.commands import encode_entries, offload_range, stream_id, write_entry
 from sentrio.node.types.stream.consumer_group import (
     NEVER,
     UNKNOWN,
@@ -273,6 +273,7 @@ def xread(ctx: Session, argv: list[bytes]) -> Reply:
         else:
             start = stream_id(argument)
         if value is not None and count and start < value.last_id:
+            offload_range(ctx, value, start + 1, MAX_ID, count)
             if options.max_size:
                 entries = response.read(value, start + 1, count, 0, 0)
             else:

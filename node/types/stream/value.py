@@ -211,6 +211,11 @@ class Stream(Collection):
             at -= 1
         return found
 
+    def find_blocks(self, low: int, high: int) -> tuple[int, int]:
+        """Return the indices (start, stop) of the blocks that may have IDs from `low` to `high`."""
+        start = max(self._locate(low), 0)
+        return start, max(start, self._locate(high) + 1)
+
     def get(self, identifier: int) -> StreamEntry | None:
         """Return the entry with an ID, or None."""
         found = self.read(identifier, identifier, 1)

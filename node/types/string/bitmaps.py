@@ -10,6 +10,7 @@ from typing import Final
 
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.offloading import offload
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_STRING
 from sentrio.node.protocol.resp import Reply, ReplyError
@@ -18,6 +19,9 @@ from sentrio.node.types.string.commands import make_mutable
 from sentrio.node.types.string.value import find_string, find_string_for_write
 
 GROUP: Final = Group("bitmap")
+
+SCANNED_BYTES_PER_NS: Final = 4
+NEAR_BITS: Final = 1 << 24  # BITPOS is not slow if it finds its bit among so many
 
 BAD_OFFSET: Final = b"ERR bit offset is not an integer or out of range"
 BAD_BIT: Final = b"ERR bit is not an integer or out of range"
@@ -130,7 +134,10 @@ def bitcount(ctx: Session, argv: list[bytes]) -> Reply:
     argc = len(argv)
     if argc == 2:
         value = find_string(ctx.db, argv[1])
-        return 0 if value is None else count_bits(value, 0, len(value))
+        if value is None:
+            return 0
+        offload(ctx, len(value) // SCANNED_BYTES_PER_NS)
+        return count_bits(value, 0, len(value))
     if argc not in (4, 5):
         raise ReplyError(SYNTAX_ERROR)
     start = integer(argv[2])
@@ -143,6 +150,7 @@ def bitcount(ctx: Session, argv: list[bytes]) -> Reply:
     start, end = _clamp(start, end, total)
     if start > end:
         return 0
+    offload(ctx, (end - start) // (8 if in_bits else 1) // SCANNED_BYTES_PER_NS)
     if not in_bits:
         return count_bits(value, start, end + 1)
     first = start >> 3
@@ -211,7 +219,10 @@ def bitpos(ctx: Session, argv: list[bytes]) -> Reply:
     if not in_bits:
         start *= 8
         end = end * 8 + 7
-    found = find_bit(value, bit, start, end)
+    found = find_bit(value, bit, start, min(end, start + NEAR_BITS))
+    if found < 0 and end > start + NEAR_BITS:
+        offload(ctx, (end - start) // 8 // SCANNED_BYTES_PER_NS)
+        found = find_bit(value, bit, start + NEAR_BITS, end)
     if found < 0 and not bit and argc < 5:
         # If no end is given, the string counts as followed by zeros.
         return len(value) * 8

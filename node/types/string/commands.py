@@ -22,6 +22,7 @@ from sentrio.node.engine.arguments import (
 )
 from sentrio.node.engine.command import Group, KeySpec, key
 from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.offloading import offload
 from sentrio.node.engine.options import EX, EXAT, EXPIRY, EXPIRY_UNITS, PX, PXAT, parse_deadline
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_STRING
@@ -705,6 +706,7 @@ def _get_range(ctx: Session, argv: list[bytes]) -> Reply:
     end = min(end + 1, length)
     if start >= end:
         return b""
+    offload(ctx, end - start)
     if type(value) is bytes:
         return value[start:end]
     return bytes(memoryview(value)[start:end])
@@ -786,6 +788,7 @@ def lcs_command(ctx: Session, argv: list[bytes]) -> Reply:
         raise ReplyError(
             b"ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len"
         )
+    offload(ctx, len(a) * len(b) // 4)  # a machine step covers 30 cells, but creates integers
     if only_length:
         return lcs.measure(a, b)
     common, runs = lcs.find(a, b)

@@ -6,7 +6,7 @@ code serves ZRANGE and its older variants, ZRANGESTORE, ZREMRANGEBY* and ZCOUNT.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from sentrio.node.engine.arguments import (
@@ -22,6 +22,13 @@ from sentrio.node.engine.arguments import (
 )
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.offloading import (
+    LIST_NS,
+    LOOKUP_NS,
+    BatchedArray,
+    offload_elements,
+    split_range,
+)
 from sentrio.node.engine.options import (
     parse_random_pairs,
     scan_cursor,
@@ -388,6 +395,7 @@ def zscan(ctx: Session, argv: list[bytes]) -> Reply:
     if value is None:
         return scan_reply(0, [])
     options = scan_options(argv, 3, flag=b"noscores")
+    offload_elements(ctx, value, min(options.count, len(value.scores)), LOOKUP_NS)
     next_cursor, members = value.scan(cursor, options.count)
     if options.match is not None:
         members = list(filter(options.match, members))
@@ -423,6 +431,7 @@ def zrandmember(ctx: Session, argv: list[bytes]) -> Reply:
     value = find_typed(db, argv[1], SortedSet)
     if value is None or count == 0:
         return []
+    offload_elements(ctx, value, max(-count, min(count, len(value.scores))), LOOKUP_NS)
     if count < 0:
         members = value.random_members(rng, -count)
     else:
@@ -609,9 +618,34 @@ def _range(ctx: Session, argv: list[bytes], by: int | None, reverse: bool | None
     if value is None or not can_match:
         return []
     start, stop = spec.find_limited_span(value)
-    if spec.with_scores:
-        return reply_entries(value.range(start, stop, spec.reverse), ctx.protocol)
-    return reply_members(value, start, stop, spec.reverse)
+    return _reply_range(ctx, value, start, stop, spec.reverse, spec.with_scores)
+
+
+def _reply_range(
+    ctx: Session, value: SortedSet, start: int, stop: int, reverse: bool, with_scores: bool
+) -> Reply:
+    """Return the reply for the ranks from ``start`` to before ``stop``, which must exist."""
+    count = max(stop - start, 0)
+    if offload_elements(ctx, value, count, LOOKUP_NS if with_scores else LIST_NS):
+        spans = split_range(value, start, stop, reverse)
+        batches = _read_batches(value, spans, reverse, with_scores, ctx.protocol)
+        return BatchedArray(batches, 2 * count if with_scores and ctx.protocol == 2 else count)
+    return _read_span(value, start, stop, reverse, with_scores, ctx.protocol)
+
+
+def _read_span(
+    value: SortedSet, start: int, stop: int, reverse: bool, with_scores: bool, protocol: int
+) -> Reply:
+    if with_scores:
+        return reply_entries(value.range(start, stop, reverse), protocol)
+    return reply_members(value, start, stop, reverse)
+
+
+def _read_batches(
+    value: SortedSet, spans: list[tuple[int, int]], reverse: bool, with_scores: bool, protocol: int
+) -> Iterator[Reply]:
+    for start, stop in spans:
+        yield _read_span(value, start, stop, reverse, with_scores, protocol)
 
 
 @GROUP.command(
@@ -646,9 +680,7 @@ def zrange(ctx: Session, argv: list[bytes]) -> Reply:
         last += size
     if first > last:
         return []
-    if with_scores:
-        return reply_entries(value.range(first, last + 1), ctx.protocol)
-    return reply_members(value, first, last + 1)
+    return _reply_range(ctx, value, first, min(last + 1, size), False, with_scores)
 
 
 @GROUP.command(

@@ -8,6 +8,7 @@ from typing import Any, Final
 from sentrio.node.engine.arguments import SYNTAX_ERROR, double, find_typed, integer
 from sentrio.node.engine.command import Group, KeySpec, key
 from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.offloading import LOOKUP_NS, offload
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import NULL_ARRAY, Encoded, Reply, ReplyError
 from sentrio.node.types.zset.commands import store_scores, zadd
@@ -283,6 +284,18 @@ class GeoSearch:
         self.unit = _unit(unit)
         return -1.0, width * self.unit, height * self.unit
 
+    def offload_if_slow(self, ctx: Session) -> None:
+        """Leave the search to a child if its boxes have many members."""
+        zset, shape = self.zset, self.shape
+        if zset is None or shape is None:
+            return
+        if len(zset.scores) * LOOKUP_NS >= ctx.engine.offloading.threshold_ns:
+            count = 0
+            for box in shape.find_boxes():
+                low, beyond = box.scores()
+                count += zset.scores.count_below(beyond) - zset.scores.count_below(low)
+            offload(ctx, count * LOOKUP_NS)
+
     def find(self) -> list[GeoMatch]:
         """Return the members in the area."""
         found: list[GeoMatch] = self._collect(False)
@@ -365,6 +378,7 @@ def _search(ctx: Session, argv: list[bytes], first: int, kind: int) -> Reply:
     search = GeoSearch(ctx, argv, first, kind)
     target = argv[1] if kind == FOR_STORE else search.target
     if target is None:
+        search.offload_if_slow(ctx)
         return search.describe(ctx)
     scores = {
         member: distance / search.unit if search.stores_distance else score

@@ -21,6 +21,7 @@ from sentrio.node.engine.arguments import (
 )
 from sentrio.node.engine.command import Group, KeySpec, key, keys_counted
 from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.offloading import SORT_NS, offload
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Encoded, Reply, ReplyError
 from sentrio.node.types.set.value import Set
@@ -229,6 +230,13 @@ class SetOperation:
                 common = filter(source.members.__contains__, common)
         return len(list(islice(common, self.limit or None)))
 
+    def estimate_ns(self, kind: int) -> int:
+        """Return about how long the given kind of operation takes."""
+        sizes = [len(source) for source in self.sources]
+        if kind == UNION:
+            return sum(sizes) * SORT_NS
+        return (sizes[0] if kind == DIFFERENCE else min(sizes)) * SORT_NS
+
     def compute(self, kind: int) -> dict[bytes, float]:
         """Return the result of the given kind of operation, in no particular order."""
         if kind == UNION:
@@ -245,6 +253,7 @@ def _find_operand(ctx: Session, name: bytes) -> Operand:
 
 def _reply(ctx: Session, argv: list[bytes], kind: int) -> Reply:
     operation = SetOperation(ctx, argv, 1, kind, False)
+    offload(ctx, operation.estimate_ns(kind))
     scores = operation.compute(kind)
     small = make_scores()
     if small.fill(scores):
@@ -346,7 +355,9 @@ def zinterstore(ctx: Session, argv: list[bytes]) -> Reply:
     syntax="numkeys key [key ...] [LIMIT limit]",
 )
 def zintercard(ctx: Session, argv: list[bytes]) -> Reply:
-    return SetOperation(ctx, argv, 1, CARDINALITY, False).count_common()
+    operation = SetOperation(ctx, argv, 1, CARDINALITY, False)
+    offload(ctx, operation.estimate_ns(CARDINALITY))
+    return operation.count_common()
 
 
 @GROUP.command(

@@ -1,0 +1,196 @@
+"""Lets a handler leave a slow read to a forked child, so that other clients are served meanwhile.
+
+A handler that has found its values, and has changed nothing, states what the rest will cost::
+
+    value = find_typed(ctx.db, argv[1], Set)
+    offload_elements(ctx, value, len(value), LIST_NS)
+    return SetReply(value.members())
+
+For a cheap read that is one comparison. For a slow one, the call raises :class:`SlowRead`, and the
+engine passes the request to an :class:`Offloader`. Its child runs the same handler again, on the
+data of the same instant. There the call returns True, and the handler may return a
+:class:`BatchedArray` instead of building the whole reply.
+
+Only a client's own request is offloaded. Transactions and scripts need the result at once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Final, Protocol
+
+from sentrio.node.engine.command import READONLY, Command
+from sentrio.node.engine.observers import NEVER_NS
+from sentrio.node.engine.proxies import CROWDED
+from sentrio.node.engine.session import GATE_READS, Session
+from sentrio.node.protocol.resp import Encoded, Error, Reply
+from sentrio.node.structures.collection import Collection
+
+if TYPE_CHECKING:
+    from sentrio.node.engine.engine import Engine
+
+# What one element costs in compiled code, in nanoseconds. Each byte of it costs about one more.
+COPY_NS: Final = 20  # it is copied to the reply, or compared
+LIST_NS: Final = 100  # it becomes an object first
+LOOKUP_NS: Final = 300  # it is looked up, drawn, or has a number to format
+SORT_NS: Final = 1000  # it is sorted, or becomes a nested reply
+
+BATCH_BYTES: Final = 256 * 1024
+ITEMS_PER_BATCH: Final = 256  # where their sizes are not known
+UNKNOWN_COUNT: Final = -1
+# Stands for a reply that has been queued in chunks.
+STREAMED: Final = Encoded(b"")
+
+
+class SlowRead(Exception):
+    """Ends a handler whose request is to be offloaded. Only the engine catches it."""
+
+
+class BatchedArray:
+    """A reply that a child encodes and sends one batch at a time.
+
+    batches   lists of items, or encoded arrays of them
+    count     the number of all items. With UNKNOWN_COUNT, nothing is sent before the last batch.
+    kind      the reply's first byte in RESP3: ``*``, ``~`` for a set, or ``%`` for a map, in which
+              keys and values count separately
+    """
+
+    __slots__ = ("batches", "count", "kind")
+
+    def __init__(self, batches: Iterator[Reply], count: int, kind: bytes = b"*") -> None:
+        self.batches = batches
+        self.count = count
+        self.kind = kind
+
+
+class Offloader(Protocol):
+    """The component that runs the children."""
+
+    def accepts(self, session: Session, cost_ns: int) -> bool:
+        """Return whether a read that is above the threshold should be offloaded."""
+        ...
+
+    def start(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
+        """Take over a request. Return its reply, NO_REPLY if it blocks, or None if that failed."""
+        ...
+
+    def claim(self, session: Session, argv: list[bytes], ticket: bytes) -> Reply:
+        """Send the reply for which a proxy has got a ticket (:mod:`.proxies`) to this session."""
+        ...
+
+
+class Offloading:
+    """The engine's side of offloading.
+
+    threshold_ns   the estimated cost from which a read is slow
+    is_child       the running handler is the repetition in a child
+    counted        in a child: the keyspace's hits and misses up to where the parent's handler
+                   ended, or None before that point
+    """
+
+    __slots__ = ("threshold_ns", "offloader", "is_child", "counted", "_engine")
+
+    def __init__(self, engine: Engine) -> None:
+        self.threshold_ns = NEVER_NS
+        self.offloader: Offloader | None = None
+        self.is_child = False
+        self.counted: tuple[int, int] | None = None
+        self._engine = engine
+
+    def begin_child(self) -> None:
+        """Prepare for the repetition of a handler."""
+        self.is_child = True
+        self.counted = None
+
+    def decide(self, session: Session, cost_ns: int) -> bool:
+        """Do what :func:`offload` does for a cost that has reached the threshold."""
+        if self.is_child:
+            if self.counted is None:
+                statistics = self._engine.keyspace.statistics
+                self.counted = (statistics.hits, statistics.misses)
+            return True
+        offloader = self.offloader
+        # A command that another one calls is not the client's last request.
+        if offloader is not None and session.running is session.last_command:
+            if not session.deny_blocking and offloader.accepts(session, cost_ns):
+                raise SlowRead
+        return False
+
+    def take_over(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
+        """Finish ``Engine.call`` for a handler that has raised SlowRead. Return the reply.
+
+        The call is counted later, by :meth:`count_call`.
+        """
+        engine = self._engine
+        assert self.offloader is not None
+        reply = self.offloader.start(session, command, argv)
+        if reply is None:
+            threshold_ns, self.threshold_ns = self.threshold_ns, NEVER_NS
+            reply = engine.call(session, command, argv)
+            self.threshold_ns = threshold_ns
+            return reply
+        if reply is not CROWDED and not session.resumed:
+            engine.observers.announce(session, command, argv)
+        if session.gate & GATE_READS and command.flags & READONLY:
+            for observer in engine.observers.reads:
+                observer(session, command, argv)
+        if engine.keyspace.pending:
+            engine.propagation.settle(session, argv)
+        session.running = None
+        began_ns = engine.ended_ns
+        engine.refresh()
+        engine.statistics.spent_ns += engine.ended_ns - began_ns
+        return reply
+
+    def count_call(
+        self, session: Session, command: Command, argv: list[bytes], duration_ns: int, reply: Reply
+    ) -> None:
+        """Add an offloaded read that has ended to the statistics and the slow log."""
+        engine = self._engine
+        command.nanoseconds += duration_ns
+        command.histogram[duration_ns.bit_length()] += 1
+        engine.statistics.executed += 1
+        if type(reply) is Error:
+            command.failed += 1
+            engine.statistics.count_error(reply.text)
+        if duration_ns > engine.observers.slow_ns:
+            engine.observers.report_slow(session, command, argv, duration_ns, reply)
+
+
+def offload(ctx: Session, cost_ns: int) -> bool:
+    """Leave the running read to a child if it would take long. Return True in that child.
+
+    The handler must not have changed anything, nor change anything afterwards. Raises SlowRead.
+    """
+    offloading = ctx.engine.offloading
+    return cost_ns >= offloading.threshold_ns and offloading.decide(ctx, cost_ns)
+
+
+def offload_elements(ctx: Session, value: Collection, count: int, element_ns: int) -> bool:
+    """Like :func:`offload`, for a read of ``count`` elements of ``value``, which may repeat."""
+    cost_ns = count * element_ns
+    if cost_ns + value.memory < ctx.engine.offloading.threshold_ns:
+        return False
+    return offload(ctx, cost_ns + value.memory * count // max(len(value), 1))
+
+
+def split_range(
+    value: Collection, start: int, stop: int, reverse: bool = False
+) -> list[tuple[int, int]]:
+    """Split the positions from ``start`` to before ``stop`` into batches of about BATCH_BYTES."""
+    step = max(1, BATCH_BYTES * len(value) // max(value.memory, 1))
+    spans = [(at, min(at + step, stop)) for at in range(start, stop, step)]
+    if reverse:
+        spans.reverse()
+    return spans
+
+
+def join_buckets(read: Callable[[int], list[bytes]], count: int) -> Iterator[list[bytes]]:
+    """Yield what ``read`` returns for each of ``count`` buckets, in batches."""
+    batch: list[bytes] = []
+    for bucket in range(count):
+        batch += read(bucket)
+        if len(batch) >= ITEMS_PER_BATCH:
+            yield batch
+            batch = []
+    yield batch

@@ -1,0 +1,143 @@
+"""The process that executes a slow read.
+
+It has two pipes and no other descriptor. It writes the reply to the first, and so waits while the
+client is behind. Then it writes its report to the second, and closes the first. A reply without a
+report is incomplete.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import marshal
+import os
+import signal
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NoReturn, Protocol
+
+import trio
+
+from sentrio.node.keyspace.key_table import enter_fork_child
+from sentrio.node.server.oom_score import MAX_SCORE
+from sentrio.node.services.slow_reads.execution import Report, Work
+from sentrio.node.system.files import PIPE_SIZE, SYSTEM_FILES
+from sentrio.node.system.parent import die_with_parent
+from sentrio.node.system.poller import READABLE
+from sentrio.node.system.scheduling import Scheduling
+from sentrio.node.system.usage import private_dirty
+
+if TYPE_CHECKING:
+    from sentrio.node.server.hub import Hub
+
+MAX_REPORT_BYTES: Final = 16 * 1024
+
+
+class ReadChild(Protocol):
+    """A child as its parent sees it. The simulation has its own kind."""
+
+    def watch(self, on_readable: Callable[[], None] | None) -> None:
+        """Call the function whenever :meth:`read` has something to return. None: stop that."""
+
+    def read(self) -> bytes:
+        """Return more of the reply, or nothing at its end. Raises BlockingIOError."""
+
+    def read_report(self) -> Report | None:
+        """Return the report after the end of the reply, or None if the child has died."""
+
+    def close(self) -> None:
+        """End the child, without waiting for that. Only :meth:`reap` may be called afterwards."""
+
+    def reap(self, *, wait: bool = False) -> bool:
+        """Return whether the closed child has exited, and no longer shares the memory."""
+
+    async def measure_memory(self) -> int:
+        """Return the bytes that only the child has: its own, and pages that the parent changed."""
+
+
+class ForkedReadChild:
+    """A :class:`ReadChild` that is a fork of the server. The constructor raises OSError."""
+
+    def __init__(self, hub: Hub, work: Work) -> None:
+        self._hub = hub
+        self._is_watched = False
+        parent = os.getpid()
+        with contextlib.ExitStack() as writing, contextlib.ExitStack() as reading:
+            self._reply, reply = _open_pipe(reading, writing)
+            self._report, report = _open_pipe(reading, writing)
+            self._pid = os.fork()
+            if not self._pid:
+                _run(work, parent, reply, report)
+            reading.pop_all()
+
+    def watch(self, on_readable: Callable[[], None] | None) -> None:
+        if self._is_watched == (on_readable is not None):
+            return
+        self._is_watched = on_readable is not None
+        hub = self._hub
+        if on_readable is None:
+            hub.poller.unregister(self._reply)
+            del hub.event_handlers[self._reply]
+        else:
+            hub.event_handlers[self._reply] = lambda events: on_readable()
+            hub.poller.register(self._reply, READABLE)
+
+    def read(self) -> bytes:
+        return os.read(self._reply, PIPE_SIZE)
+
+    def read_report(self) -> Report | None:
+        try:
+            return Report(*marshal.loads(os.read(self._report, MAX_REPORT_BYTES)))
+        except (BlockingIOError, EOFError):
+            return None
+
+    def close(self) -> None:
+        self.watch(None)
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(self._pid, signal.SIGKILL)
+        os.close(self._reply)
+        os.close(self._report)
+
+    def reap(self, *, wait: bool = False) -> bool:
+        try:
+            return os.waitpid(self._pid, 0 if wait else os.WNOHANG)[0] != 0
+        except ChildProcessError:
+            return True  # the program that embeds the server has collected it
+
+    async def measure_memory(self) -> int:
+        # The kernel walks all page tables for it, which takes milliseconds.
+        return await trio.to_thread.run_sync(private_dirty, self._pid)
+
+
+def _open_pipe(reading: contextlib.ExitStack, writing: contextlib.ExitStack) -> tuple[int, int]:
+    """Open a pipe, and have each end closed by its stack."""
+    ends = SYSTEM_FILES.pipe()
+    reading.callback(os.close, ends[0])
+    writing.callback(os.close, ends[1])
+    return ends
+
+
+def _run(work: Work, parent: int, reply: int, report: int) -> NoReturn:
+    """Do the child's work, and exit without cleaning up."""
+    try:
+        gc.disable()
+        # The descriptor is shared: a signal to the child would wake the parent's event loop.
+        signal.set_wakeup_fd(-1)
+        for number in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(number, signal.SIG_IGN)
+        die_with_parent(signal.SIGKILL)
+        low, high = sorted((reply, report))
+        os.closerange(0, low)
+        os.closerange(low + 1, high)
+        os.closerange(high + 1, os.sysconf("SC_OPEN_MAX"))
+        Scheduling().set_batch_policy(True)
+        with contextlib.suppress(OSError):  # if memory runs out, the kernel takes the child first
+            Path("/proc/self/oom_score_adj").write_bytes(b"%d" % MAX_SCORE)
+        enter_fork_child()
+        if os.getppid() == parent:
+            result = work(partial(SYSTEM_FILES.write_all, reply))
+            os.write(report, marshal.dumps(tuple(result)))
+            os.close(reply)  # at the exit, that would follow the release of all memory
+    finally:
+        os._exit(0)

@@ -1,0 +1,336 @@
+"""Admits slow reads, and keeps their children within the limits.
+
+A read whose turn has not come waits like a blocked command, and is executed anew when a child has
+ended. A proxy's connection is shared, and must never wait. It gets a ticket at once, or a refusal
+(:mod:`sentrio.node.engine.proxies`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from sentrio import IS_COMPILED
+from sentrio.node.engine.admission import refuse
+from sentrio.node.engine.blocking import Wait
+from sentrio.node.engine.command import Command
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.engine.information import Fields, Section
+from sentrio.node.engine.observers import NEVER_NS
+from sentrio.node.engine.offloading import STREAMED
+from sentrio.node.engine.proxies import CANCELLED, CROWDED, TICKET, UNKNOWN_TICKET, is_shared
+from sentrio.node.engine.session import GATE_CACHING, GATE_READS, Session
+from sentrio.node.protocol.resp import NO_REPLY, Error, Reply, ReplyError
+from sentrio.node.server.connection import Connection
+from sentrio.node.server.waiting import wait_for_script
+from sentrio.node.services.slow_reads.child import ReadChild
+from sentrio.node.services.slow_reads.execution import Work, execute
+from sentrio.node.services.slow_reads.relay import Relay
+from sentrio.node.system.usage import total_memory
+
+if TYPE_CHECKING:
+    from sentrio.node.server.hub import Hub
+    from sentrio.node.server.server import Server
+
+# Starts a child. Raises OSError.
+StartChild = Callable[["Hub", Work], ReadChild]
+
+INTERPRETED_SLOWDOWN: Final = 4
+FORKED_BYTES_PER_NS: Final = 200  # a fork takes about 5 ms for each GB
+# How long a child waits for its client in all, before the reply goes to the output buffer: while
+# other reads wait for a child, and otherwise.
+MAX_CROWDED_PAUSE_NS: Final = 1_000_000_000
+MAX_PAUSE_NS: Final = 60_000_000_000
+CLAIM_TIMEOUT_NS: Final = 10_000_000_000
+MEMORY_INTERVAL_SECONDS: Final = 0.25
+WARNING_INTERVAL_NS: Final = 60_000_000_000
+
+OUT_OF_MEMORY: Final = Error(
+    b"OOM Slow reads need more memory than slow-read-max-memory allows. Raise it, or read the data "
+    b"in parts, with SCAN or a smaller range."
+)
+
+
+class SlowReads(Component):
+    """The engine's :class:`~sentrio.node.engine.offloading.Offloader`."""
+
+    def __init__(self, server: Server, start_child: StartChild) -> None:
+        super().__init__(server.engine)
+        self._hub = server.hub
+        self._start_child = start_child
+        self._max_children = 0
+        self._max_memory = 0
+        self._running: dict[Relay, None] = {}
+        self._tickets: dict[bytes, Relay] = {}  # of the running reads that nobody has claimed yet
+        # The reads without a child, in order, each with whether CLIENT CACHING applies to it.
+        self._waiting: dict[Wait, bool] = {}
+        self._exiting: list[ReadChild] = []
+        # Clients whose output buffers have taken the rest of a reply, until that is sent.
+        self._buffering: dict[Connection, None] = {}
+        self._has_room = trio.Event()
+        self._has_children = trio.Event()
+        self._crowded_ns = -MAX_CROWDED_PAUSE_NS  # when a proxy was last refused
+        self._ticked_ns = 0
+        self._next_warning_ns = 0
+        self._total = 0
+        self._fork_failures = 0
+        self._memory_failures = 0
+        self.engine.offloading.offloader = self
+        names = ("slow-read-threshold", "slow-read-max-children", "slow-read-max-memory")
+        server.config.on_change(names, self._configure)
+        self._configure()
+
+    def _configure(self) -> None:
+        config = self.engine.config
+        threshold_ns = 1000 * config.integer("slow-read-threshold")
+        if not IS_COMPILED:
+            threshold_ns //= INTERPRETED_SLOWDOWN
+        self.engine.offloading.threshold_ns = NEVER_NS if threshold_ns < 0 else threshold_ns
+        self._max_children = config.integer("slow-read-max-children")
+        self._max_memory = config.integer("slow-read-max-memory") or total_memory() // 2
+        self._has_room.set()
+
+    # Admission.
+
+    def accepts(self, session: Session, cost_ns: int) -> bool:
+        """Return whether the session has a connection, and a fork would block for less time."""
+        connection = self._hub.connections.get(session.socket.fd)
+        if connection is None or connection.session is not session:
+            return False
+        if session.blocked is not None and session.blocked not in self._waiting:
+            return False  # XREAD has been woken, within the command that added the entries
+        engine = self.engine
+        fork_ns = engine.keyspace.used_memory // FORKED_BYTES_PER_NS
+        return cost_ns > fork_ns or not engine.offloading.threshold_ns
+
+    def start(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
+        """Fork a child for a read, or let it wait for one. Return None if the fork fails."""
+        engine = self.engine
+        if session.reply_mode:
+            engine.offloading.count_call(session, command, argv, 0, STREAMED)
+            return STREAMED  # nobody would get the result
+        is_next = session.blocked is not None or not self._waiting
+        if len(self._running) >= self._max_children or not is_next:
+            return self._delay(session, command, argv)
+        relay = self._fork(session, command, argv)
+        if relay is None:
+            return None
+        if is_shared(session):
+            ticket = b"%032x" % engine.keyspace.random.getrandbits(128)
+            self._tickets[ticket] = relay
+            return Error(TICKET + ticket)
+        wait = self._block(session, argv)
+        self._waiting.pop(wait, None)
+        relay.attach(self._hub.connections[session.socket.fd], wait)
+        return NO_REPLY
+
+    def claim(self, session: Session, argv: list[bytes], ticket: bytes) -> Reply:
+        """Send a ticket's reply to another connection of the same user. Raises ReplyError."""
+        relay = self._tickets.get(ticket)
+        if relay is None or relay.session.user is not session.user or not is_shared(session):
+            raise ReplyError(UNKNOWN_TICKET.text)
+        del self._tickets[ticket]
+        relay.attach(self._hub.connections[session.socket.fd], self._block(session, argv))
+        return NO_REPLY
+
+    def _block(self, session: Session, argv: list[bytes]) -> Wait:
+        wait = self.engine.blocking.wait(session, argv, 0, NO_REPLY)
+        wait.unblockable = False
+        session.defers_messages = True
+        return wait
+
+    def _delay(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
+        if is_shared(session):
+            self._crowded_ns = self.engine.ended_ns
+            return refuse(session, command, CROWDED)
+        wait = self._block(session, argv)
+        wait.on_end = self._stop_waiting
+        self._waiting.setdefault(wait, bool(session.gate & GATE_CACHING))
+        return NO_REPLY
+
+    def _stop_waiting(self, wait: Wait) -> None:
+        del self._waiting[wait]
+        wait.session.defers_messages = False
+
+    def _fork(self, session: Session, command: Command, argv: list[bytes]) -> Relay | None:
+        engine = self.engine
+        work = partial(execute, session, command, argv, engine.keyspace.random.getrandbits(64))
+        began_ns = engine.clock.monotonic_ns()
+        try:
+            child = self._start_child(self._hub, work)
+        except OSError as error:
+            self._fork_failures += 1
+            if began_ns >= self._next_warning_ns:
+                self._next_warning_ns = began_ns + WARNING_INTERVAL_NS
+                engine.log.warning(
+                    f"A slow '{command.name.decode()}' blocks other clients, since no child can be "
+                    f"started: {error.strerror}. Check vm.overcommit_memory, and the limits on "
+                    "processes and open files."
+                )
+            return None
+        engine.keyspace.set_shared(True, child)
+        engine.observers.report_stall(b"fork", engine.clock.monotonic_ns() - began_ns)
+        relay = Relay(session, command, argv, child, self._release)
+        self._running[relay] = None
+        self._total += 1
+        self._has_children.set()
+        return relay
+
+    def _release(self, relay: Relay) -> None:
+        del self._running[relay]
+        self._tickets = {name: each for name, each in self._tickets.items() if each is not relay}
+        relay.child.close()
+        self._exiting.append(relay.child)
+        self._reap(wait=False)
+        self._has_room.set()
+
+    def _reap(self, *, wait: bool) -> None:
+        for child in [child for child in self._exiting if child.reap(wait=wait)]:
+            self._exiting.remove(child)
+            self.engine.keyspace.set_shared(False, child)
+
+    def session_closed(self, session: Session) -> None:
+        for relay in [each for each in self._tickets.values() if each.session is session]:
+            relay.fail(CANCELLED)
+
+    async def run(self) -> None:
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._limit_memory)
+                await self._start_waiting()
+        finally:
+            for relay in list(self._running):
+                if relay.connection is not None:
+                    relay.connection.close()
+                relay.fail(CANCELLED)
+            self._reap(wait=True)
+
+    async def _start_waiting(self) -> None:
+        """Execute the waiting reads, one in each turn, as children end."""
+        while True:
+            await self._has_room.wait()
+            await wait_for_script(self.engine)
+            if self._waiting and len(self._running) < self._max_children:
+                self._execute_again(next(iter(self._waiting)))
+            else:
+                self._has_room = trio.Event()
+
+    def _execute_again(self, wait: Wait) -> None:
+        engine, session = self.engine, wait.session
+        is_caching = self._waiting[wait]
+        engine.refresh()
+        engine.resume(wait)
+        if engine.keyspace.pending:
+            engine.propagation.settle_background()  # a guard has found an expired key
+        if wait in self._waiting:
+            # The entries that XREAD had found are gone, and it needs a wait of its own.
+            engine.blocking.cancel(wait)
+            assert session.retry is not None
+            session.retry(wait.argv)
+        elif session.blocked in (None, wait):
+            is_caching = False
+        if is_caching:
+            session.gate ^= GATE_CACHING | GATE_READS  # the request starts over
+        session.send_deferred()
+
+    # Limits.
+
+    def tick(self, now_ns: int) -> None:
+        elapsed_ns, self._ticked_ns = now_ns - self._ticked_ns, now_ns
+        self._reap(wait=False)
+        for wait in list(self._waiting):
+            connection = self._hub.connections.get(wait.session.socket.fd)
+            if connection is not None and connection.is_abandoned:
+                self.engine.blocking.finish(wait, CANCELLED)
+                wait.session.send_deferred()
+            self._limit_messages(wait.session)
+        for relay in list(self._running):
+            self._check(relay, now_ns, min(elapsed_ns, now_ns - relay.started_ns))
+        if self._buffering:
+            active = [relay.connection for relay in self._running]
+            self._buffering = {
+                each: None for each in self._buffering if each.unsent or each in active
+            }
+
+    def keep_alive(self, now_ns: int) -> None:
+        self.tick(now_ns)
+
+    def idle_time(self) -> float:
+        is_busy = self._running or self._waiting or self._exiting or self._buffering
+        return 0.0 if is_busy else MAX_IDLE_SECONDS
+
+    def _check(self, relay: Relay, now_ns: int, elapsed_ns: int) -> None:
+        connection = relay.connection
+        if connection is None:
+            if now_ns - relay.started_ns > CLAIM_TIMEOUT_NS:
+                relay.fail(CANCELLED)
+            return
+        # Once a reply flows, the next chunk shows whether the client is still there.
+        if not relay.size and connection.is_abandoned:
+            relay.fail(CANCELLED)
+        elif relay.is_paused and not relay.is_buffering:
+            relay.paused_ns += elapsed_ns
+            is_crowded = self._waiting or now_ns - self._crowded_ns < MAX_CROWDED_PAUSE_NS
+            if relay.paused_ns > (MAX_CROWDED_PAUSE_NS if is_crowded else MAX_PAUSE_NS):
+                self._buffering[connection] = None
+                relay.begin_buffering()
+        self._limit_messages(connection.session)
+
+    def _limit_messages(self, session: Session) -> None:
+        """Apply client-output-buffer-limit to the messages that wait behind a reply."""
+        size = sum(map(len, session.deferred))
+        if size and session.close is not None:
+            if self.engine.output_limits.reaches_hard_limit(session, size):
+                session.close()
+
+    @property
+    def _memory(self) -> int:
+        buffered = sum(each.session.out_size for each in self._buffering if not each.closed)
+        return buffered + sum(relay.memory for relay in self._running)
+
+    async def _limit_memory(self) -> None:
+        while True:
+            await self._has_children.wait()
+            await trio.sleep(MEMORY_INTERVAL_SECONDS)
+            for relay in list(self._running):
+                if relay in self._running:
+                    relay.memory = await relay.child.measure_memory()
+            while 0 < self._max_memory < self._memory:
+                self._end_largest()
+            if not self._running:
+                self._has_children = trio.Event()
+
+    def _end_largest(self) -> None:
+        self._memory_failures += 1
+        self.engine.log.warning(
+            f"Ending the largest slow read: all have {self._memory} bytes, and "
+            f"slow-read-max-memory allows {self._max_memory}."
+        )
+        relay = max(self._running, key=lambda each: each.memory, default=None)
+        connections = [each for each in self._buffering if not each.closed]
+        connection = max(connections, key=lambda each: each.session.out_size, default=None)
+        if connection is not None and (relay is None or connection.session.out_size > relay.memory):
+            connection.close()
+        elif relay is not None:
+            relay.fail(OUT_OF_MEMORY)
+
+    # Statistics.
+
+    def sections(self) -> Sequence[Section]:
+        return (Section("Stats", self._collect),)
+
+    def reset_statistics(self) -> None:
+        self._total = self._fork_failures = self._memory_failures = 0
+
+    def _collect(self) -> Fields:
+        return [
+            ("slow_read_children", len(self._running)),
+            ("slow_read_waiting", len(self._waiting)),
+            ("slow_read_memory", self._memory),
+            ("total_slow_reads", self._total),
+            ("slow_read_fork_failures", self._fork_failures),
+            ("slow_read_memory_failures", self._memory_failures),
+        ]

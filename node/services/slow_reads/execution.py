@@ -1,0 +1,152 @@
+"""What the child of a slow read does: it runs the handler, and writes the reply in chunks."""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple
+
+from sentrio.node.engine.command import Command
+from sentrio.node.engine.meter import OVERSIZED
+from sentrio.node.engine.offloading import BATCH_BYTES, ITEMS_PER_BATCH, UNKNOWN_COUNT, BatchedArray
+from sentrio.node.engine.session import Session
+from sentrio.node.keyspace.database import READ_OFFLOADED
+from sentrio.node.protocol.resp import CRLF, Map, Reply, ReplyError, SetReply, encode
+
+MAX_TRACE_CHARACTERS: Final = 2000
+
+
+class Report(NamedTuple):
+    """How a read has ended.
+
+    duration_ns    the time that it took, without waiting for the client
+    hits, misses   the look-ups of keys that the parent has not made, such as those of SORT's BY
+    error          the text of an error that replaces the reply, or nothing
+    trace          the traceback of a bug, or nothing
+    """
+
+    duration_ns: int
+    hits: int
+    misses: int
+    error: bytes
+    trace: str
+
+
+Write = Callable[[bytes], None]
+# Passes a reply to the function, which waits while the client is behind.
+Work = Callable[[Write], Report]
+
+
+def execute(
+    session: Session, command: Command, argv: list[bytes], seed: int, write: Write
+) -> Report:
+    """Run a read, and write its reply. ``seed`` is for random choices. Raises OSError.
+
+    The parent has already deleted expired keys, recorded the access and sent the events. All state
+    is restored, since a simulated child is no process of its own.
+    """
+    engine = session.engine
+    keyspace, offloading, clock = engine.keyspace, engine.offloading, engine.clock
+    touches_keys, notify_flags = keyspace.touches_keys, keyspace.notify_flags
+    keyspace.touches_keys, keyspace.notify_flags = False, 0
+    keyspace.inhibit_expiry(READ_OFFLOADED, True)
+    keyspace.random.seed(seed)
+    offloading.begin_child()
+    error, trace = b"", ""
+    began_ns = clock.monotonic_ns()
+    waited_ns = 0
+    try:
+        reply = command.handler(session, argv)
+        limit = engine.output_limits.find_reply_limit(session)
+        for chunk in _join(_check_size(_encode(reply, session.protocol), limit)):
+            before_ns = clock.monotonic_ns()
+            write(chunk)
+            waited_ns += clock.monotonic_ns() - before_ns
+    except ReplyError as refusal:
+        error = refusal.text
+    except OSError:
+        raise
+    except Exception:
+        error = b"ERR internal error in '%b', see the server's log" % command.name
+        trace = traceback.format_exc()[-MAX_TRACE_CHARACTERS:]
+    finally:
+        offloading.is_child = False
+        keyspace.inhibit_expiry(READ_OFFLOADED, False)
+        keyspace.touches_keys, keyspace.notify_flags = touches_keys, notify_flags
+    hits, misses = keyspace.statistics.hits, keyspace.statistics.misses
+    counted = offloading.counted or (hits, misses)
+    duration_ns = clock.monotonic_ns() - began_ns - waited_ns
+    return Report(duration_ns, hits - counted[0], misses - counted[1], error, trace)
+
+
+def _encode(reply: Reply, protocol: int) -> Iterator[bytes]:
+    """Yield the encoding of a reply in parts. Raises ReplyError for OVERSIZED."""
+    if reply is OVERSIZED:
+        raise ReplyError(OVERSIZED.text)
+    if type(reply) is list:
+        reply = _split(reply, b"*")
+    elif type(reply) in (Map, SetReply):
+        reply = _split(reply.items, b"%" if type(reply) is Map else b"~")
+    if type(reply) is BatchedArray:
+        yield from _encode_batches(reply, protocol)
+    elif type(reply) is bytes:
+        yield from (b"$%d\r\n" % len(reply), reply, CRLF)
+    else:
+        yield encode(reply, protocol)
+
+
+def _split(items: list[Reply], kind: bytes) -> BatchedArray:
+    starts = range(0, len(items), ITEMS_PER_BATCH)
+    return BatchedArray((items[at : at + ITEMS_PER_BATCH] for at in starts), len(items), kind)
+
+
+def _encode_batches(array: BatchedArray, protocol: int) -> Iterator[bytes]:
+    is_counted = array.count != UNKNOWN_COUNT
+    if is_counted:
+        yield _encode_head(array.kind, array.count, protocol)
+    count = 0
+    held: list[bytes] = []
+    for batch in array.batches:
+        head, _, body = encode(batch, protocol).partition(CRLF)
+        count += int(head[1:])
+        if is_counted:
+            yield body
+        else:
+            held.append(body)
+    if is_counted:
+        assert count == array.count, f"{count} items instead of {array.count}"
+    else:
+        yield _encode_head(array.kind, count, protocol)
+        yield from held
+
+
+def _encode_head(kind: bytes, count: int, protocol: int) -> bytes:
+    if protocol == 2:
+        return b"*%d\r\n" % count
+    return b"%b%d\r\n" % (kind, count // 2 if kind == b"%" else count)
+
+
+def _check_size(parts: Iterator[bytes], limit: int) -> Iterator[bytes]:
+    """Raise ReplyError before the first part if all have ``limit`` bytes or more. 0: no limit."""
+    if not limit:
+        return parts
+    held = []
+    for part in parts:
+        limit -= len(part)
+        if limit <= 0:
+            raise ReplyError(OVERSIZED.text)
+        held.append(part)
+    return iter(held)
+
+
+def _join(parts: Iterator[bytes]) -> Iterator[bytes]:
+    """Join short parts to chunks that are worth a system call."""
+    short: list[bytes] = []
+    size = 0
+    for part in parts:
+        if short and size + len(part) > BATCH_BYTES:
+            yield b"".join(short)
+            short, size = [], 0
+        short.append(part)
+        size += len(part)
+    yield b"".join(short)

@@ -1,0 +1,192 @@
+"""Passes the output of a slow read's child on to a client, at the pace at which that reads.
+
+The client is blocked meanwhile, and messages for it are deferred, so nothing gets into the reply.
+An invalidation follows the reply, as it must: the reply shows the data before the change.
+
+**Synchronous replication.** At the fork, an empty item takes the reply's place in ``Session.out``,
+and is marked like any reply that has read data. The hub holds it until the data of that instant are
+committed, or replaces it by an error. The first chunk is sent when the item has left, still empty.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from sentrio.node.engine.blocking import Wait
+from sentrio.node.engine.command import Command
+from sentrio.node.engine.meter import OVERSIZED
+from sentrio.node.engine.offloading import STREAMED
+from sentrio.node.engine.session import Session
+from sentrio.node.protocol.resp import NO_REPLY, Error, Reply, encode
+from sentrio.node.server.connection import Connection
+from sentrio.node.services.slow_reads.child import ReadChild
+
+CHILD_DIED: Final = Error(
+    b"ERR The process that executed this slow read has died, probably for lack of memory. Read "
+    b"the data in parts, with SCAN or a smaller range."
+)
+
+
+class Relay:
+    """One slow read, from the fork to the end of its reply.
+
+    session      the client that has sent the request
+    connection   where the reply goes: that client's, or the one on which a proxy has claimed it.
+                 None until then.
+    size         the bytes of the reply that have been queued
+    memory       the bytes of the child, as last measured
+    is_paused    the child's output waits for the client
+    paused_ns    for how long it has done so in all; the component adds to it
+    is_buffering the client has taken too long, so the rest goes to its output buffer
+
+    ``on_end`` is called once, however the read ends, and must close the child.
+    """
+
+    def __init__(
+        self,
+        session: Session,
+        command: Command,
+        argv: list[bytes],
+        child: ReadChild,
+        on_end: Callable[[Relay], None],
+    ) -> None:
+        self.session = session
+        self.command = command
+        self.argv = argv
+        self.child = child
+        self.started_ns = session.engine.ended_ns
+        self.connection: Connection | None = None
+        self.size = 0
+        self.memory = 0
+        self.is_paused = False
+        self.paused_ns = 0
+        self.is_buffering = False
+        self._engine = session.engine
+        self._on_end = on_end
+        self._wait: Wait | None = None
+        self._has_ended = False
+        # The list and the index of the empty item, until it has been sent.
+        self._place: tuple[list[bytes], int] | None = None
+        # The last chunk waits for the next one, so no client has its reply before the read ends.
+        self._chunk = b""
+
+    def attach(self, connection: Connection, wait: Wait) -> None:
+        """Send the reply to a client, which is blocked by ``wait``."""
+        session = connection.session
+        self.connection = connection
+        self._wait = wait
+        wait.on_end = self._abandon
+        session.on_drained = self._resume
+        self._place = session.out, len(session.out)
+        session.out.append(b"")
+        if session.marks.next:
+            session.marks.add_reply(len(session.out) - 1, len(session.out))
+        connection.wake()
+
+    def begin_buffering(self) -> None:
+        """Stop waiting for the client, so that the child can end."""
+        self.is_buffering = True
+        self._resume()
+
+    def fail(self, error: Error) -> None:
+        """End the read with an error, or disconnect the client if it has a part of the reply."""
+        self._end(error, self._engine.clock.monotonic_ns() - self.started_ns)
+
+    def _resume(self) -> None:
+        assert self.connection is not None
+        if self._is_replaced():
+            self.fail(CHILD_DIED)  # only for the statistics: the client has its error
+            return
+        self.is_paused = False
+        self.child.watch(self._pump)
+
+    def _is_replaced(self) -> bool:
+        """Return whether an error has taken the reply's place."""
+        return self._place is not None and any(self._place[0][self._place[1] :][:1])
+
+    def _must_wait(self, session: Session) -> bool:
+        if self._place is not None:
+            if session.out or not session.no_pending_replies:
+                return True
+            self._place = None
+        return not self.is_buffering and bool(session.out or session.out_size)
+
+    def _pump(self) -> None:
+        connection = self.connection
+        assert connection is not None
+        session = connection.session
+        if connection.output_lost or self._is_replaced():
+            self.fail(CHILD_DIED)
+            return
+        if self._must_wait(session):
+            self.is_paused = True
+            self.child.watch(None)
+            return
+        try:
+            chunk = self.child.read()
+        except BlockingIOError:
+            return
+        if chunk:
+            self._queue(connection)
+            self._chunk = chunk
+        else:
+            self._complete(connection)
+
+    def _queue(self, connection: Connection) -> None:
+        if self._chunk:
+            self.size += len(self._chunk)
+            connection.session.out.append(self._chunk)
+            connection.wake()
+
+    def _complete(self, connection: Connection) -> None:
+        engine = self._engine
+        report = self.child.read_report()
+        if report is None:
+            engine.log.warning(f"The child for a slow '{self.command.name.decode()}' has died.")
+            self.fail(CHILD_DIED)
+            return
+        engine.keyspace.statistics.hits += report.hits
+        engine.keyspace.statistics.misses += report.misses
+        if report.trace:
+            engine.statistics.unexpected += 1
+            name = self.command.name.decode()
+            engine.log.warning(f"Unexpected error in '{name}':\n{report.trace}")
+        if report.error:
+            is_oversized = report.error == OVERSIZED.text
+            self._end(OVERSIZED if is_oversized else Error(report.error), report.duration_ns)
+            return
+        self._queue(connection)
+        self._end(STREAMED, report.duration_ns)
+        engine.meter.report(self.session, self.command, self.argv, 0, self.size)
+
+    def _abandon(self, wait: Wait) -> None:
+        """End the read, because its client has been disconnected."""
+        self._wait = None
+        self._end(STREAMED, self._engine.clock.monotonic_ns() - self.started_ns)
+
+    def _end(self, reply: Reply, duration_ns: int) -> None:
+        if self._has_ended:
+            return
+        self._has_ended = True
+        engine = self._engine
+        self._on_end(self)
+        engine.offloading.count_call(self.session, self.command, self.argv, duration_ns, reply)
+        wait = self._wait
+        if wait is None:
+            return
+        session = wait.session
+        wait.on_end = session.on_drained = None
+        session.defers_messages = False
+        if self.size and reply is not STREAMED:
+            assert self.connection is not None
+            self.connection.close()
+            return
+        if self._is_replaced():
+            reply = NO_REPLY
+        elif self._place is not None and (session.out or not session.no_pending_replies):
+            # The item may still be replaced, and the request must not get two errors.
+            self._place[0][self._place[1]] = encode(reply, session.protocol)
+            reply = NO_REPLY
+        engine.blocking.end(wait, reply)
+        session.send_deferred()
