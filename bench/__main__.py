@@ -34,6 +34,8 @@ from bench.resharding import KEY_BY_KEY, examine_resharding
 from bench.router import examine_router
 from bench.scripts import examine_scripts
 from bench.sentinel import examine_sentinels
+from bench.slow_reads import METHOD as SLOW_READ_METHOD
+from bench.slow_reads import examine_slow_reads
 from bench.stalls import DEFAULT_KEYS, examine
 from bench.sync_replication import examine_sync_replication
 from bench.tls import examine_tls
@@ -295,6 +297,7 @@ RIVAL_SETTINGS: Final = ("50 clients", "1 client")
 )
 @click.option("--scripts", is_flag=True, help="Also measure scripts.")
 @click.option("--tracking", is_flag=True, help="Also measure client-side caching.")
+@click.option("--slow-reads", is_flag=True, help="Also measure reads such as KEYS, beside Redis 8.")
 @click.option("--tls", is_flag=True, help="Also measure clients with TLS.")
 @click.option("--sync", is_flag=True, help="Also measure synchronous replication.")
 @click.option("--router", is_flag=True, help="Also measure requests through a router.")
@@ -303,7 +306,7 @@ RIVAL_SETTINGS: Final = ("50 clients", "1 client")
 )
 @click.option(
     "--newest",
-    help="Redis 8, for --types and --kills.  [default: NEWEST_REDIS_SERVER's]",
+    help="Redis 8, for --types, --kills and --slow-reads.  [default: NEWEST_REDIS_SERVER's]",
 )
 @click.option("--idle", is_flag=True, help="Also measure servers that have nothing to do.")
 @click.option("--fixtures", is_flag=True, help="Also measure the fixtures for tests.")
@@ -311,7 +314,10 @@ RIVAL_SETTINGS: Final = ("50 clients", "1 client")
     "--stalls", is_flag=True, help="Also look for pauses with ten million keys (our node only)."
 )
 @click.option(
-    "--keys", default=DEFAULT_KEYS, show_default=True, help="Number of keys for --stalls."
+    "--keys",
+    default=DEFAULT_KEYS,
+    show_default=True,
+    help="Number of keys for --stalls and --slow-reads.",
 )
 @click.option(
     "--json", "json_file", type=click.Path(path_type=Path), help="Write the figures to this file."
@@ -344,6 +350,7 @@ def main(
     introspection: bool,
     scripts: bool,
     tracking: bool,
+    slow_reads: bool,
     tls: bool,
     sync: bool,
     router: bool,
@@ -381,6 +388,7 @@ def main(
         ("Benchmarks of introspection", INTROSPECTION_METHOD, introspection),
         ("Benchmarks of scripts", SCRIPT_METHOD, scripts),
         ("Benchmarks of client-side caching", TRACKING_METHOD, tracking),
+        ("Benchmarks of slow reads", SLOW_READ_METHOD, slow_reads),
         ("Benchmarks of TLS", TLS_METHOD, tls),
         ("Benchmarks of synchronous replication", SYNC_METHOD, sync),
         ("Benchmarks of the router", ROUTER_METHOD, router),
@@ -395,7 +403,7 @@ def main(
     method = "\n\n".join(methods).format(
         rounds=rounds, seconds=seconds, keys=moved, few=moved // KEY_BY_KEY, each=KEYS_EACH
     )
-    newer = _require_newest(newest) if data_types or kills else None
+    newer = _require_newest(newest) if data_types or kills or slow_reads else None
     valkey = valkey_command()
     if reshard and valkey is None:
         raise click.ClickException("--reshard needs a Valkey 9 server: name it in VALKEY_SERVER.")
@@ -458,6 +466,11 @@ def main(
             report.comparisons += examine_scripts(ours, theirs, rounds, seconds, progress.print)
         if tracking:
             report.comparisons += examine_tracking(ours, theirs, rounds, progress.print)
+        report.slow_reads = (
+            examine_slow_reads(ours, newer, keys, rounds, progress.print)
+            if slow_reads and newer
+            else []
+        )
         if tls:
             report.comparisons += examine_tls(ours, theirs, rounds, seconds, progress.print)
         if sync:

@@ -149,6 +149,7 @@ class Report:
         self.sentinels: list[Duel] = []
         self.introspection: list[Duel] = []
         self.idle: list[Duel] = []
+        self.slow_reads: list[Duel] = []
 
     def sections(self) -> list[tuple[str, list[str], Rows]]:
         """Return the title, columns and rows of each table."""
@@ -166,6 +167,7 @@ class Report:
             ("Sentinels", self.sentinels),
             ("Introspection", self.introspection),
             ("Idle servers", self.idle),
+            ("Slow reads", self.slow_reads),
         ):
             if duels:
                 found.append((title, DUEL_COLUMNS, duel_rows(duels)))
@@ -224,6 +226,7 @@ class Report:
             "sentinels": [each.as_dict() for each in self.sentinels],
             "introspection": [each.as_dict() for each in self.introspection],
             "idle": [each.as_dict() for each in self.idle],
+            "slow_reads": [each.as_dict() for each in self.slow_reads],
             "fixtures": [each.as_dict() for each in self.fixtures],
             "pauses": [each.as_dict() for each in self.findings],
         }

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, TypeVar
 
+from sentrio.node.engine.offloading import LOOKUP_NS, offload_elements
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import Database
 from sentrio.node.protocol.long_double import INFINITE, parse_long_double
@@ -127,6 +128,17 @@ def random_count(ctx: Session, argument: bytes) -> int:
     if count < -MAX_RANDOM_COUNT:
         raise ReplyError(b"ERR value is out of range")
     return count
+
+
+def prepare_draws(ctx: Session, value: Collection, count: int) -> bool:
+    """Offload the draws of a :func:`random_count` from ``value``, if they are slow.
+
+    Return False if there are so many that the reply is OVERSIZED, whichever elements they give.
+    """
+    if -count >= max_reply_items(ctx):
+        return False
+    offload_elements(ctx, value, max(-count, min(count, len(value))), LOOKUP_NS)
+    return True
 
 
 def double(argument: bytes, error: bytes = NOT_A_FLOAT) -> float:

@@ -198,6 +198,52 @@ def compile(pattern: bytes, nocase: bool = False) -> Matcher:  # noqa: A001
     return _build_cached(pattern, nocase)
 
 
+class Selector:
+    """Picks the texts that match a pattern out of many.
+
+    Most fail at its literal beginning or its longest literal part, which are much cheaper to test.
+
+    >>> Selector(b"user:*[0-9]:name").select([b"user:1:name", b"user:x:name", b"user:1", b"other"])
+    [b'user:1:name']
+    """
+
+    __slots__ = ("_prefix", "_inner", "_match")
+
+    def __init__(self, pattern: bytes) -> None:
+        runs: list[list[bytes]] = [[]]
+        elements = parse(pattern)
+        for allowed in elements:
+            if len(allowed) == 1:
+                runs[-1].append(allowed)
+            else:
+                runs.append([])
+        literals = [b"".join(run) for run in runs]
+        self._prefix = literals[0]
+        self._inner = max([b"", *literals[1:]], key=len)
+        self._match: Matcher | None = compile(pattern)
+        # For "prefix*" and "*inner*", those tests are the whole answer.
+        if elements[-1:] == [STAR] and elements.count(STAR) == len(runs) - 1:
+            if (self._prefix and len(runs) == 2) or (not self._prefix and len(runs) == 3):
+                self._match = None
+
+    def select(self, texts: list[bytes]) -> list[bytes]:
+        """Return the texts that match, in their order."""
+        prefix, inner, match = self._prefix, self._inner, self._match
+        if prefix:
+            texts = [text for text in texts if text.startswith(prefix)]
+        if inner:
+            texts = [text for text in texts if text.find(inner) >= 0]
+        return texts if match is None else [text for text in texts if match(text)]
+
+
+_make_selector = lru_cache(maxsize=64)(Selector)
+
+
+def compile_selector(pattern: bytes) -> Selector:
+    """Return the selector of a pattern."""
+    return Selector(pattern) if len(pattern) > MAX_COMPILED else _make_selector(pattern)
+
+
 def matches(pattern: bytes, text: bytes, nocase: bool = False) -> bool:
     """Return whether a text matches a glob pattern. With `nocase`, letter case is ignored.
 

@@ -18,6 +18,8 @@ OWN: Final = {
     *("sentrio_version", "sentrio_core", "sentrio_extensions", "python_version"),
     "lazyfree.pending-bytes",
     *("slave_failed_commands", "host_id"),
+    *("slow_read_children", "slow_read_waiting", "slow_read_memory", "total_slow_reads"),
+    *("slow_read_fork_failures", "slow_read_memory_failures"),
 }
 # New in 7.2 or later, and in Sentrio.
 SINCE_7_0: Final = {

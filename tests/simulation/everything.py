@@ -49,6 +49,9 @@ CLOCK_RATES: Final = (0.955, 1.0, 1.045)
 """Leases allow two clocks to differ by a tenth."""
 SAMPLE: Final = 6
 """The data are compared at one of so many offsets."""
+OFFLOADING_SEED: Final = 10
+"""With this seed and its multiples, each read that can have a child gets one."""
+OFFLOADING: Final = ("--slow-read-threshold", "0", "--slow-read-max-children", "1")
 
 
 class Node(Machine):
@@ -103,13 +106,15 @@ class Simulation:
         self.connector = HostNetwork(self._network, CLIENTS_HOST, draw)
         self.note = trace.note
         self.processes: list[Process] = []
+        self.node_options: Sequence[str] = ()
         self.watch = Watch()
         self.masters = MasterWatch()
 
     def create(self, name: str, program: Program) -> Node | Helper:
         draw = random.Random(self._draw.random())
         kind = Node if program == "node" else Helper
-        process = kind(name, self._timeline, self._network, draw, self.note, [])
+        options = self.node_options if program == "node" else ()
+        process = kind(name, self._timeline, self._network, draw, self.note, options)
         self.processes.append(process)
         process.host = f"10.0.0.{len(self.processes)}"
         process.clock_rate = self._draw.choice(CLOCK_RATES)
@@ -233,9 +238,14 @@ def run_workload(
     """Like :func:`run_everything`, with the workload that ``make`` returns."""
 
     async def work(simulation: Simulation) -> dict[str, int]:
+        if seed % OFFLOADING_SEED == 0:
+            simulation.node_options = OFFLOADING
         workload = make(simulation)
         await workload.run(plan)
         counts = workload.counts + simulation.masters.counts
+        for process in simulation.processes:
+            if isinstance(process, Node) and process.slow_reads:
+                counts["slow reads"] += process.slow_reads
         return {**counts, "offsets compared": simulation.watch.comparisons}
 
     return simulate(seed, echo, work)

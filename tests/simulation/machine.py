@@ -8,6 +8,7 @@ import os
 import random
 import signal
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from sentrio.cluster.composition import install_cluster
 from sentrio.node.composition import compose
@@ -20,13 +21,16 @@ from sentrio.node.persistence.child import ChildExit, ForkChild
 from sentrio.node.replication.history import History
 from sentrio.node.replication.link import MasterLink
 from sentrio.node.replication.replication import Replication
+from sentrio.node.server.hub import Hub
 from sentrio.node.server.server import Server, ShutdownRefused, ShutdownRequest
+from sentrio.node.services.slow_reads.execution import Work
 from sentrio.node.system.log import Log
 from tests.inprocess import LocalClient
 from tests.simulation.disk import DiskFiles, PowerCut, Step
 from tests.simulation.model import read_lists
 from tests.simulation.network import Network
 from tests.simulation.process import PORT, Process
+from tests.simulation.read_child import SimulatedReadChild
 from tests.simulation.sockets import HostNetwork
 from tests.simulation.timeline import Planned, Timeline
 from tests.wire import Closed, Error
@@ -168,6 +172,8 @@ class Machine(Process):
         super().__init__(name, timeline, network, draw, note, directives)
         self.full_syncs = 0  # that its nodes have begun
         self.takeovers = 0  # of a master's role, at the request of the master (FAILOVER)
+        self.slow_reads = 0  # for which its nodes have tried to fork
+        self.read_pace: float | None = None  # see `SimulatedReadChild`
         self.master: Machine | None = None
         # Elements of lists that must exist after the next start if they existed when the node
         # ended: clients were told that they are on disk.
@@ -331,6 +337,7 @@ class Machine(Process):
             self._make_child,
             seed,
             self._end,
+            start_read_child=partial(self._start_read_child, network),
         )
         engine = server.engine
         self.keyspace = engine.keyspace
@@ -346,6 +353,10 @@ class Machine(Process):
     def _make_child(self, server: Server) -> ForkChild:
         self.child = SimulatedChild(server, self)
         return self.child
+
+    def _start_read_child(self, network: HostNetwork, hub: Hub, work: Work) -> SimulatedReadChild:
+        self.slow_reads += 1
+        return SimulatedReadChild(self.timeline, self.draw, network, self.read_pace, hub, work)
 
     def _end(self, code: int) -> None:
         """End the process at once, at the node's own request."""

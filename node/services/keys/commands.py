@@ -305,28 +305,28 @@ def copy(ctx: Session, argv: list[bytes]) -> Reply:
     tips=["request_policy:all_shards", "nondeterministic_output_order"],
 )
 def list_keys(ctx: Session, argv: list[bytes]) -> Reply:
-    match = None if argv[1] == b"*" else pattern.compile(argv[1])
+    selector = None if argv[1] == b"*" else pattern.compile_selector(argv[1])
     db = ctx.db
     if offload(ctx, db.count * LIST_NS):
-        count = count_listed(db) if match is None and not db.volatile else UNKNOWN_COUNT
-        return BatchedArray(_find_matches(db, match, KEYS_PER_CHUNK), count)
+        count = count_listed(db) if selector is None and not db.volatile else UNKNOWN_COUNT
+        return BatchedArray(_find_matches(db, selector, KEYS_PER_CHUNK), count)
     max_keys = max_reply_items(ctx)
     found: list[bytes] = []
-    for names in _find_matches(db, match, KEYS_PER_BATCH):
+    for names in _find_matches(db, selector, KEYS_PER_BATCH):
         found += names
         if len(found) >= max_keys:
             break
     return found
 
 
-def _find_matches(db: Database, match: pattern.Matcher | None, count: int) -> Iterator[list[bytes]]:
+def _find_matches(
+    db: Database, selector: pattern.Selector | None, count: int
+) -> Iterator[list[bytes]]:
     """Yield the matching keys that have not expired, out of about ``count`` keys at a time."""
     slot = 0
     while slot < db.table.size:
         slot, names = db.table.keys(slot, count)
-        names = select_listed(db, names)
-        if match is not None:
-            names = list(filter(match, names))
+        names = select_listed(db, names if selector is None else selector.select(names))
         yield [name for name in names if not db.is_expired(name)] if db.volatile else names
 
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 from sentrio.node.engine.command import Command
-from sentrio.node.engine.meter import OVERSIZED
+from sentrio.node.engine.meter import OVERSIZED, estimate_size, is_oversized
 from sentrio.node.engine.offloading import BATCH_BYTES, ITEMS_PER_BATCH, UNKNOWN_COUNT, BatchedArray
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import READ_OFFLOADED
@@ -58,7 +58,7 @@ def execute(
     try:
         reply = command.handler(session, argv)
         limit = engine.output_limits.find_reply_limit(session)
-        for chunk in _join(_check_size(_encode(reply, session.protocol), limit)):
+        for chunk in _join(_encode(reply, session.protocol, limit)):
             before_ns = clock.monotonic_ns()
             write(chunk)
             waited_ns += clock.monotonic_ns() - before_ns
@@ -79,16 +79,17 @@ def execute(
     return Report(duration_ns, hits - counted[0], misses - counted[1], error, trace)
 
 
-def _encode(reply: Reply, protocol: int) -> Iterator[bytes]:
-    """Yield the encoding of a reply in parts. Raises ReplyError for OVERSIZED."""
-    if reply is OVERSIZED:
-        raise ReplyError(OVERSIZED.text)
-    if type(reply) is list:
-        reply = _split(reply, b"*")
-    elif type(reply) in (Map, SetReply):
-        reply = _split(reply.items, b"%" if type(reply) is Map else b"~")
+def _encode(reply: Reply, protocol: int, limit: int) -> Iterator[bytes]:
+    """Yield the encoding of a reply in parts. Raises ReplyError instead if it reaches ``limit``."""
     if type(reply) is BatchedArray:
-        yield from _encode_batches(reply, protocol)
+        yield from _check_size(_encode_batches(reply, protocol), limit)
+    elif is_oversized(reply, protocol, limit):
+        raise ReplyError(OVERSIZED.text)
+    elif type(reply) is list:
+        yield from _encode_batches(_split(reply, b"*"), protocol)
+    elif type(reply) in (Map, SetReply):
+        kind = b"%" if type(reply) is Map else b"~"
+        yield from _encode_batches(_split(reply.items, kind), protocol)
     elif type(reply) is bytes:
         yield from (b"$%d\r\n" % len(reply), reply, CRLF)
     else:
@@ -106,7 +107,7 @@ def _encode_batches(array: BatchedArray, protocol: int) -> Iterator[bytes]:
         yield _encode_head(array.kind, array.count, protocol)
     count = 0
     held: list[bytes] = []
-    for batch in array.batches:
+    for batch in _limit_batches(array.batches):
         head, _, body = encode(batch, protocol).partition(CRLF)
         count += int(head[1:])
         if is_counted:
@@ -118,6 +119,15 @@ def _encode_batches(array: BatchedArray, protocol: int) -> Iterator[bytes]:
     else:
         yield _encode_head(array.kind, count, protocol)
         yield from held
+
+
+def _limit_batches(batches: Iterator[Reply]) -> Iterator[Reply]:
+    """Take apart the batches with long items, of which an encoding would be a copy."""
+    for batch in batches:
+        if type(batch) is list and estimate_size(batch) > 4 * BATCH_BYTES:
+            yield from ([item] for item in batch)
+        else:
+            yield batch
 
 
 def _encode_head(kind: bytes, count: int, protocol: int) -> bytes:

@@ -17,6 +17,7 @@ from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.meter import OVERSIZED
 from sentrio.node.engine.offloading import STREAMED
+from sentrio.node.engine.proxies import CANCELLED
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply, encode
 from sentrio.node.server.connection import Connection
@@ -96,7 +97,7 @@ class Relay:
     def _resume(self) -> None:
         assert self.connection is not None
         if self._is_replaced():
-            self.fail(CHILD_DIED)  # only for the statistics: the client has its error
+            self.fail(CANCELLED)
             return
         self.is_paused = False
         self.child.watch(self._pump)
@@ -117,7 +118,7 @@ class Relay:
         assert connection is not None
         session = connection.session
         if connection.output_lost or self._is_replaced():
-            self.fail(CHILD_DIED)
+            self.fail(CANCELLED)
             return
         if self._must_wait(session):
             self.is_paused = True
@@ -171,7 +172,9 @@ class Relay:
         self._has_ended = True
         engine = self._engine
         self._on_end(self)
-        engine.offloading.count_call(self.session, self.command, self.argv, duration_ns, reply)
+        # An oversized reply is no failure, and an error in the reply's place has been counted.
+        outcome = STREAMED if reply is OVERSIZED or self._is_replaced() else reply
+        engine.offloading.count_call(self.session, self.command, self.argv, duration_ns, outcome)
         wait = self._wait
         if wait is None:
             return

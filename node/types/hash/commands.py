@@ -12,8 +12,10 @@ from sentrio.node.engine.arguments import (
     find_typed,
     find_typed_for_write,
     integer,
+    prepare_draws,
 )
 from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.meter import OVERSIZED
 from sentrio.node.engine.offloading import (
     LIST_NS,
     LOOKUP_NS,
@@ -527,10 +529,11 @@ def hrandfield(ctx: Session, argv: list[bytes]) -> Reply:
     value = find_typed(db, argv[1], Hash)
     if value is None or count == 0:
         return []
-    offload_elements(ctx, value, max(-count, min(count, len(value.fields))), LOOKUP_NS)
     value = _without_expired(db, argv[1], value)
     if not len(value.fields):
         return []
+    if not prepare_draws(ctx, value, count):
+        return OVERSIZED
     if count < 0:
         fields = value.random_fields(rng, -count)
     elif count >= len(value.fields):

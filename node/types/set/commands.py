@@ -18,10 +18,12 @@ from sentrio.node.engine.arguments import (
     find_typed_for_write,
     key_count,
     positive_integer,
+    prepare_draws,
     random_count,
 )
 from sentrio.node.engine.command import Group, key, keys_counted
 from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.meter import OVERSIZED
 from sentrio.node.engine.offloading import (
     LIST_NS,
     LOOKUP_NS,
@@ -348,7 +350,8 @@ def srandmember(ctx: Session, argv: list[bytes]) -> Reply:
     value = find_typed(db, argv[1], Set)
     if value is None or count == 0:
         return []
-    offload_elements(ctx, value, max(-count, min(count, len(value.elements))), LOOKUP_NS)
+    if not prepare_draws(ctx, value, count):
+        return OVERSIZED
     if count < 0:
         return value.random_members(rng, -count)
     if count >= len(value.elements):

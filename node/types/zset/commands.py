@@ -19,9 +19,11 @@ from sentrio.node.engine.arguments import (
     find_typed,
     find_typed_for_write,
     integer,
+    prepare_draws,
 )
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.meter import OVERSIZED
 from sentrio.node.engine.offloading import (
     LIST_NS,
     LOOKUP_NS,
@@ -431,7 +433,8 @@ def zrandmember(ctx: Session, argv: list[bytes]) -> Reply:
     value = find_typed(db, argv[1], SortedSet)
     if value is None or count == 0:
         return []
-    offload_elements(ctx, value, max(-count, min(count, len(value.scores))), LOOKUP_NS)
+    if not prepare_draws(ctx, value, count):
+        return OVERSIZED
     if count < 0:
         members = value.random_members(rng, -count)
     else:

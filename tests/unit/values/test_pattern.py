@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
@@ -13,6 +15,7 @@ from sentrio.node.protocol.pattern import (
     NOTHING,
     STAR,
     compile,
+    compile_selector,
     match_elements,
     matches,
     parse,
@@ -112,6 +115,15 @@ def test_matchers_agree(pattern: bytes, text: bytes, nocase: bool) -> None:
     assert match_elements(elements, text) is expected
     if text:
         assert match_plainly(elements, text) is expected
+
+
+def test_a_selector_agrees_with_the_matcher() -> None:
+    texts = [bytes(text) for size in range(5) for text in product(b"ab", repeat=size)]
+    for size in range(5):
+        for parts in product((b"a", b"b", b"*", b"?", b"[^a]"), repeat=size):
+            pattern = b"".join(parts)
+            expected = list(filter(compile(pattern), texts))
+            assert compile_selector(pattern).select(texts) == expected, pattern
 
 
 @pytest.mark.parametrize("stars", [20, 200, MAX_STARS - 1])
