@@ -1,6 +1,6 @@
 """Admits slow reads, and keeps their children within the limits.
 
-A read whose turn has not come waits like a blocked command, and is executed anew when a child has
+A read whose turn has not come waits like a blocked command, and is executed again when a child has
 ended. A proxy's connection is shared, and must never wait. It gets a ticket at once, or a refusal
 (:mod:`sentrio.node.engine.proxies`).
 """
@@ -29,6 +29,7 @@ from sentrio.node.server.waiting import wait_for_script
 from sentrio.node.services.slow_reads.child import ReadChild
 from sentrio.node.services.slow_reads.execution import Work, execute
 from sentrio.node.services.slow_reads.relay import Relay
+from sentrio.node.system.cgroup import find_memory_limit
 from sentrio.node.system.usage import total_memory
 
 if TYPE_CHECKING:
@@ -90,7 +91,7 @@ class SlowReads(Component):
             threshold_ns //= INTERPRETED_SLOWDOWN
         self.engine.offloading.threshold_ns = NEVER_NS if threshold_ns < 0 else threshold_ns
         self._max_children = config.integer("slow-read-max-children")
-        self._max_memory = config.integer("slow-read-max-memory") or total_memory() // 2
+        self._max_memory = config.integer("slow-read-max-memory") or _measure_machine() // 2
         self._has_room.set()
 
     # Admission.
@@ -334,3 +335,9 @@ class SlowReads(Component):
             ("slow_read_fork_failures", self._fork_failures),
             ("slow_read_memory_failures", self._memory_failures),
         ]
+
+
+def _measure_machine() -> int:
+    """Return the bytes of memory that the machine or the container has; 0 if that is unknown."""
+    total = total_memory()
+    return min(total, find_memory_limit() or total)
