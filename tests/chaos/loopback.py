@@ -85,6 +85,7 @@ class Loopback:
     """The platform. :meth:`close` ends its processes."""
 
     call_seconds = 0.00001
+    offloads_reads = False
 
     def __init__(self, proxy: Proxy) -> None:
         self.port, self.bus_port = free_port(), free_port()

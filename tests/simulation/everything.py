@@ -106,14 +106,14 @@ class Simulation:
         self.connector = HostNetwork(self._network, CLIENTS_HOST, draw)
         self.note = trace.note
         self.processes: list[Process] = []
-        self.node_options: Sequence[str] = ()
+        self.offloads_reads = False
         self.watch = Watch()
         self.masters = MasterWatch()
 
     def create(self, name: str, program: Program) -> Node | Helper:
         draw = random.Random(self._draw.random())
         kind = Node if program == "node" else Helper
-        options = self.node_options if program == "node" else ()
+        options = OFFLOADING if self.offloads_reads and program == "node" else ()
         process = kind(name, self._timeline, self._network, draw, self.note, options)
         self.processes.append(process)
         process.host = f"10.0.0.{len(self.processes)}"
@@ -238,8 +238,7 @@ def run_workload(
     """Like :func:`run_everything`, with the workload that ``make`` returns."""
 
     async def work(simulation: Simulation) -> dict[str, int]:
-        if seed % OFFLOADING_SEED == 0:
-            simulation.node_options = OFFLOADING
+        simulation.offloads_reads = seed % OFFLOADING_SEED == 0
         workload = make(simulation)
         await workload.run(plan)
         counts = workload.counts + simulation.masters.counts

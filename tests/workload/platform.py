@@ -77,13 +77,14 @@ class Platform(Protocol):
 
     ``timeout`` is the time in seconds after which a silent server may be considered as failed: no
     working server is delayed for so long. ``call_seconds`` is about how long a command takes in a
-    script.
+    script. With ``offloads_reads``, even the shortest range is a slow read for the nodes.
     """
 
     port: int
     bus_port: int
     timeout: float
     call_seconds: float
+    offloads_reads: bool
 
     @property
     def connector(self) -> Connector:

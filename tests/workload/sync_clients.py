@@ -78,12 +78,14 @@ class SyncClient(Client):
             [("MULTI",), length, last, ("EXEC",)],
             [(command, READ_SCRIPT, 1, journal)],
         ]
+        if self._deployment.platform.offloads_reads:
+            pipelines += 4 * [[("LRANGE", journal, -1, -1)]]
         pipeline = self._draw.choice(pipelines)
         sent_at = trio.current_time()
         *_, reply = await self._exchange(link, tag, pipeline)
         if isinstance(reply, ErrorReply):
             return
-        found: list[Reply] = reply if isinstance(reply, list) else [reply or 0]
+        found: list[Reply] = reply if reply and isinstance(reply, list) else [reply or 0]
         self._observations.reads.append(
             Observation(
                 journal,
