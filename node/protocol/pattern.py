@@ -201,13 +201,13 @@ def compile(pattern: bytes, nocase: bool = False) -> Matcher:  # noqa: A001
 class Selector:
     """Picks the texts that match a pattern out of many.
 
-    Most fail at its literal beginning or its longest literal part, which are much cheaper to test.
+    Most fail at its literal ends or its longest literal part between them, which are cheap to test.
 
     >>> Selector(b"user:*[0-9]:name").select([b"user:1:name", b"user:x:name", b"user:1", b"other"])
     [b'user:1:name']
     """
 
-    __slots__ = ("_prefix", "_inner", "_match")
+    __slots__ = ("_prefix", "_inner", "_suffix", "_match")
 
     def __init__(self, pattern: bytes) -> None:
         runs: list[list[bytes]] = [[]]
@@ -219,7 +219,8 @@ class Selector:
                 runs.append([])
         literals = [b"".join(run) for run in runs]
         self._prefix = literals[0]
-        self._inner = max([b"", *literals[1:]], key=len)
+        self._inner = max([b"", *literals[1:-1]], key=len)
+        self._suffix = literals[-1]
         self._match: Matcher | None = compile(pattern)
         # For "prefix*" and "*inner*", those tests are the whole answer.
         if elements[-1:] == [STAR] and elements.count(STAR) == len(runs) - 1:
@@ -228,12 +229,31 @@ class Selector:
 
     def select(self, texts: list[bytes]) -> list[bytes]:
         """Return the texts that match, in their order."""
-        prefix, inner, match = self._prefix, self._inner, self._match
+        prefix, suffix, match = self._prefix, self._suffix, self._match
         if prefix:
             texts = [text for text in texts if text.startswith(prefix)]
-        if inner:
-            texts = [text for text in texts if text.find(inner) >= 0]
+        if suffix:
+            texts = [text for text in texts if text.endswith(suffix)]
+        if self._inner:
+            texts = _select_containing(texts, self._inner)
         return texts if match is None else [text for text in texts if match(text)]
+
+
+def _select_containing(texts: list[bytes], part: bytes) -> list[bytes]:
+    """Return the texts that contain ``part``, with one search for each occurrence."""
+    found: list[bytes] = []
+    joined = b"".join(texts)
+    at = joined.find(part)
+    end = 0
+    for text in texts:
+        if at < 0:
+            break
+        end += len(text)
+        if at < end:
+            if at + len(part) <= end:
+                found.append(text)
+            at = joined.find(part, end)
+    return found
 
 
 _make_selector = lru_cache(maxsize=64)(Selector)
