@@ -16,6 +16,7 @@ from sentrio.node.server.connection import MAX_HALF_CLOSE_DELAY_MS
 from sentrio.node.types.list.commands import NEAR_ELEMENTS
 from sentrio.testing import Cluster, Server, ServerProcess, wait_until
 from tests.servers import node_command
+from tests.suites import long
 from tests.wire import OK, PONG, Argument, Client, Closed, Error, Push, Reply, client_id, encode
 
 # More than the buffers of a socket and a pipe hold, so the child stays until its client reads.
@@ -278,7 +279,7 @@ def test_the_server_executes_the_read_itself_if_it_cannot_fork(node: ServerProce
     assert count(node, "slow_read_fork_failures") == 1
 
 
-@pytest.mark.parametrize("ending", ["terminate", "kill"])
+@pytest.mark.parametrize("ending", [long("terminate"), "kill"])
 def test_no_child_outlives_its_server(ending: str) -> None:
     with ServerProcess(node_command(), "--save", "") as server, Client(server) as client:
         fill_long(client)
