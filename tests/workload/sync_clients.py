@@ -79,7 +79,7 @@ class SyncClient(Client):
             [(command, READ_SCRIPT, 1, journal)],
         ]
         if self._deployment.platform.offloads_reads:
-            pipelines += 4 * [[("LRANGE", journal, -1, -1)]]
+            pipelines += [[("LRANGE", journal, -1, -1)] for _ in range(4)]
         pipeline = self._draw.choice(pipelines)
         sent_at = trio.current_time()
         *_, reply = await self._exchange(link, tag, pipeline)
