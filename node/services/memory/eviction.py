@@ -1,11 +1,9 @@
 """Eviction: keeps memory usage within maxmemory.
 
 As in Redis's ``evict.c``, memory is checked before each command. While usage exceeds ``maxmemory``,
-keys chosen by the policy are evicted. Candidates come from small random samples, and a pool keeps
-the best of earlier samples, so the choice is close to the true least recently (or frequently) used
-key. If nothing can be evicted, commands that may use more memory are rejected with OOM. If eviction
-takes longer than ``maxmemory-eviction-tenacity`` allows, the command is executed and a task
-continues the eviction.
+keys chosen by the policy (:mod:`.candidates`) are evicted. If nothing can be evicted, commands
+that may use more memory are rejected with OOM. If eviction takes longer than
+``maxmemory-eviction-tenacity`` allows, the command is executed and a task continues the eviction.
 
 Usage counts what grows: the data, as accounted by the keyspace, and clients' buffers. It excludes
 the interpreter and values that are already being freed.
@@ -24,18 +22,14 @@ from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_MEMORY
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
-from sentrio.node.keyspace.database import REPLICA_ROLE, Database
-from sentrio.node.keyspace.listing import random_key
+from sentrio.node.keyspace.database import REPLICA_ROLE
 from sentrio.node.protocol.resp import Error, Reply
 from sentrio.node.server.waiting import wait_for_script
+from sentrio.node.services.memory.candidates import MAX_SAMPLES, CandidatePool
 
 if TYPE_CHECKING:
-    from sentrio.node.native.key_table import KeyInfo
     from sentrio.node.server.server import Server
 
-POOL_SIZE: Final = 16
-# The limit for `maxmemory-samples`. More samples would take longer without a better choice.
-MAX_SAMPLES: Final = 1000
 # Eviction gives up after this many consecutive samples without a candidate. That happens if all
 # evictable keys are in slots that are being imported.
 MAX_MISSES: Final = 1000
@@ -56,17 +50,6 @@ def buffers_memory(engine: Engine) -> int:
     return engine.client_stats.clients_memory + engine.command_log.measure_backlog()[0]
 
 
-class Candidate:
-    """A key that may be evicted. The highest ``score`` is evicted first."""
-
-    __slots__ = ("score", "db", "key")
-
-    def __init__(self, score: int, db: Database, key: bytes) -> None:
-        self.score = score
-        self.db = db
-        self.key = key
-
-
 class Eviction(Component):
     """Evicts keys to keep usage within maxmemory.
 
@@ -78,14 +61,10 @@ class Eviction(Component):
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
         self._config = server.config
-        self._pool: list[Candidate] = []  # by ascending score
-        self._next_db = 0
+        self._candidates = CandidatePool(server.engine.keyspace, "noeviction")
         self._misses = 0
         self._guarding = False  # the guard is installed
         self.limit = 0
-        self._policy = "noeviction"
-        self._volatile = False
-        self._samples = 5
         self._time_limit = 0  # nanoseconds for the evictions of one command
         self._buffers_memory = 0  # bytes, as of the last tick
         self._work = trio.Event()  # set when a command has left evictions to the task
@@ -112,11 +91,9 @@ class Eviction(Component):
         before = self.limit
         self.limit = config.integer("maxmemory")
         policy = config.text("maxmemory-policy")
-        if policy != self._policy:
-            self._policy = policy
-            self._volatile = policy.startswith("volatile")
-            self._pool.clear()
-        self._samples = min(config.integer("maxmemory-samples"), MAX_SAMPLES)
+        if policy != self._candidates.policy:
+            self._candidates = CandidatePool(keyspace, policy)
+        self._candidates.samples = min(config.integer("maxmemory-samples"), MAX_SAMPLES)
         keyspace.evict_command = b"UNLINK" if config.boolean("lazyfree-lazy-eviction") else b"DEL"
         keyspace.use_policy(policy)
         keyspace.lfu_log_factor = config.integer("lfu-log-factor")
@@ -222,7 +199,7 @@ class Eviction(Component):
         keyspace = self.engine.keyspace
         if keyspace.expiry_inhibitors and self._is_suspended():
             return WITHIN_LIMIT
-        result = NOTHING_EVICTABLE if self._policy == "noeviction" else self._evict()
+        result = NOTHING_EVICTABLE if self._candidates.policy == "noeviction" else self._evict()
         if result == WITHIN_LIMIT:
             self._end_excess()
         elif not self.exceeded_since:
@@ -248,99 +225,27 @@ class Eviction(Component):
         until = start + self._time_limit
         evicted = 0
         result = WITHIN_LIMIT
-        while self.used() > self.limit:
-            found = self._choose()
+        is_over = self.used() > self.limit
+        while is_over:
+            found = self._candidates.choose()
             if found is None:
                 result = UNFINISHED if self._should_retry() else NOTHING_EVICTABLE
                 break
             self._misses = 0
-            db, key = found
-            db.evict(key)
+            found.db.evict(found.key)
+            is_over = self.used() > self.limit
             evicted += 1
-            if evicted % 16 == 0 and clock.monotonic_ns() > until:
-                if self.used() > self.limit:
-                    result = UNFINISHED
+            if is_over and evicted % 16 == 0 and clock.monotonic_ns() > until:
+                result = UNFINISHED
                 break
         if evicted:
             engine.propagation.settle_background()
             engine.observers.report_stall(b"eviction-cycle", clock.monotonic_ns() - start)
         return result
 
-    # The choice of keys.
-
     def _should_retry(self) -> bool:
         """Count a sample without candidates. Return whether sampling again may find one."""
-        for db in self.engine.keyspace.databases:
-            if len(db) and (db.volatile or not self._volatile):
-                self._misses += 1
-                return self._misses < MAX_MISSES
-        return False
-
-    def _choose(self) -> tuple[Database, bytes] | None:
-        """Return the next key to evict, or None if the samples contained none."""
-        databases = self.engine.keyspace.databases
-        if self._policy.endswith("random"):
-            for _ in databases:
-                self._next_db = (self._next_db + 1) % len(databases)
-                db = databases[self._next_db]
-                if self._volatile:
-                    notes = self._sample(db, 1)
-                    key = notes[0][0] if notes else None
-                else:
-                    key = random_key(db)
-                if key is not None and not db.is_protected(key):
-                    return db, key
-            return None
-        # Start with another database each time, since the pool may be full before the last one.
-        first = self._next_db = (self._next_db + 1) % len(databases)
-        for db in databases[first:] + databases[:first]:
-            if db.volatile if self._volatile else db.count:
-                self._fill_pool(db)
-        while self._pool:
-            best = self._pool.pop()
-            db, key = best.db, best.key
-            if key in db.table and (not self._volatile or db.deadline(key) is not None):
-                if not db.is_protected(key):
-                    return db, key
-        return None
-
-    def _fill_pool(self, db: Database) -> None:
-        """Add the better candidates of a new sample to the pool, which is sorted by score."""
-        keyspace = db.keyspace
-        by_deadline = self._policy == "volatile-ttl"
-        pool = self._pool
-        known = {candidate.key for candidate in pool if candidate.db is db}
-        for key, deadline, clock in self._sample(db, self._samples):
-            if key in known:
-                continue
-            known.add(key)
-            score: int
-            if by_deadline:
-                assert deadline is not None
-                score = -deadline
-            elif keyspace.lfu:
-                score = 255 - keyspace.lfu_decayed(clock)
-            else:
-                score = (keyspace.clock - clock) & 0xFFFFFF
-            if len(pool) >= POOL_SIZE and score <= pool[0].score:
-                continue
-            at = len(pool)
-            while at and pool[at - 1].score > score:
-                at -= 1
-            pool.insert(at, Candidate(score, db, key))
-            if len(pool) > POOL_SIZE:
-                del pool[0]
-
-    def _sample(self, db: Database, count: int) -> list[KeyInfo]:
-        """Return up to ``count`` random keys that may be evicted, possibly with duplicates."""
-        random = db.keyspace.random.random
-        if self._volatile:
-            if db.volatile <= count:
-                found = [db.table.expiring_key(place) for place in range(db.volatile)]
-            else:
-                found = [db.table.expiring_key(int(random() * db.volatile)) for _ in range(count)]
-        else:
-            found = db.table.sample(random(), count)
-        if db.key_index is not None and db.key_index.hidden_count:
-            found = [note for note in found if not db.is_hidden(note[0])]
-        return found
+        if not self._candidates.has_keys():
+            return False
+        self._misses += 1
+        return self._misses < MAX_MISSES
