@@ -1,5 +1,5 @@
 /* The extension `scanner`: the work on the bytes of every request. It splits what clients send,
-   encodes requests for the command log and for other servers, and finds the slot of a key.
+   encodes replies and requests, and finds the slot of a key.
 
    scanner.pyi documents the functions and names their fallbacks. */
 
@@ -9,6 +9,7 @@
 #include "formats/key_slot.h"
 #include "formats/resp.h"
 #include "net/argument.h"
+#include "net/reply_writer.h"
 #include "net/request_parser.h"
 
 /* Implement take_requests() and, with five arguments, take_requests_with_ends(). */
@@ -83,6 +84,7 @@ static PyMethodDef module_functions[] = {
     PY_METHOD("take_requests", scanner_take_requests, METH_FASTCALL),
     PY_METHOD("take_requests_with_ends", scanner_take_requests, METH_FASTCALL),
     PY_METHOD("encode_request", scanner_encode_request, METH_O),
+    PY_METHOD("encode_plain", reply_encode_plain, METH_FASTCALL),
     PY_METHOD("key_slot", scanner_key_slot, METH_O),
     {0},
 };

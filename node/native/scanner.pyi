@@ -33,5 +33,8 @@ def take_requests_with_ends(
 def encode_request(argv: list[bytes], /) -> bytes:
     """See `encode_request` in node/protocol/resp.py."""
 
+def encode_plain(kind: int, items: list[object], protocol: int, /) -> bytes | None:
+    """See `encode_plain` in node/protocol/resp.py."""
+
 def key_slot(key: bytes, /) -> int:
     """See `key_slot` in cluster/machine/slots.py."""

@@ -17,6 +17,10 @@ MAX_INTEGER: Final = (1 << 63) - 1
 # The numbers below 1000, without and with leading zeros.
 DIGITS: Final = [b"%d" % number for number in range(1000)]
 PADDED_DIGITS: Final = [b"%03d" % number for number in range(1000)]
+# Three decimals: the first ones, the last ones, and all that there are.
+_FIRST_DECIMALS: Final = [b"." + digits for digits in PADDED_DIGITS]
+_LAST_DECIMALS: Final = [digits.rstrip(b"0") for digits in PADDED_DIGITS]
+_ONLY_DECIMALS: Final = [b"." + digits for digits in _LAST_DECIMALS]
 
 
 def parse_integer(text: bytes) -> int | None:
@@ -76,20 +80,22 @@ def format_integer(number: i64) -> bytes:
         thousands: i64 = number // 1000
         head = DIGITS[thousands // 1000] + PADDED_DIGITS[thousands % 1000]
         return head + PADDED_DIGITS[number % 1000]
-    return b"%d" % number
+    large: int = number  # mypyc formats an `int` faster than an `i64`
+    return b"%d" % large
 
 
-_POWERS: Final = [10.0**places for places in range(16)]
+_POWERS: Final = [10.0**places for places in range(18)]
+_MAX_EXACT_INTEGER: Final = 9007199254740992  # 2**53
 
 
 def _parse_decimal(text: bytes) -> float:
-    """Return the double in a plain decimal of at most 15 digits, or NaN for any other text.
+    """Return the double in a plain decimal of about 16 digits at most, or NaN for any other text.
 
     The digits and the power of ten that divides them are both exact as doubles, so a single
     division gives the correctly rounded result.
     """
     length: i64 = len(text)
-    if length == 0 or length > 17:
+    if length == 0 or length > 18:
         return nan
     at: i64 = 1 if text[0] == 45 else 0
     number: i64 = 0
@@ -105,12 +111,18 @@ def _parse_decimal(text: bytes) -> float:
         else:
             return nan
         at += 1
-    if digits == 0 or digits > 15:
+    if digits == 0 or number > _MAX_EXACT_INTEGER:
         return nan
     result = float(number)
     if before >= 0:
         result /= _POWERS[digits - before]
     return -result if text[0] == 45 else result
+
+
+def is_decimal(text: bytes) -> bool:
+    """Return whether a text is a short number without an exponent, such as ``-1.5``."""
+    number = _parse_decimal(text)
+    return number == number
 
 
 def to_double(text: bytes) -> float:
@@ -173,9 +185,14 @@ def parse_bound(text: bytes) -> tuple[float, bool] | None:
     white space is allowed, an empty text is zero, and a number out of a double's range becomes
     infinite or zero.
     """
-    exclusive = text[:1] == b"("
+    exclusive = len(text) > 0 and text[0] == 40
     if exclusive:
         text = text[1:]
+    number = _parse_decimal(text)
+    if number == number:
+        return number, exclusive
+    if text in (b"-inf", b"+inf"):
+        return -inf if text[0] == 45 else inf, exclusive
     text = text.partition(b"\0")[0]
     if not text:
         return 0.0, exclusive
@@ -200,6 +217,10 @@ def parse_bound(text: bytes) -> tuple[float, bool] | None:
 MAX_PLAIN_INTEGER: Final = 4611686018427387904.0
 """Whole numbers up to 2**62 print all their digits."""
 
+MAX_SHORT_DECIMAL: Final = 4e9
+"""Below this, doubles are less than a millionth apart. So if six decimals give a double exactly, no
+other six do, and no fewer. That covers prices and Unix times without a search for the digits."""
+
 
 def format_double(number: float) -> bytes:
     """Return a double as Redis 7.2 prints it: the shortest digits that parse to the same double.
@@ -215,6 +236,12 @@ def format_double(number: float) -> bytes:
             if whole == 0 and str(number)[0] == "-":
                 return b"-0"
             return b"%d" % whole
+        if -MAX_SHORT_DECIMAL < number < MAX_SHORT_DECIMAL:
+            magnitude = abs(number)
+            millionths: i64 = int(magnitude * 1e6 + 0.5)
+            if float(millionths) / 1e6 == magnitude:
+                digits = _format_millionths(millionths)
+                return digits if number > 0.0 else b"-" + digits
     elif number != number:
         return b"nan"
     elif number in (inf, -inf):
@@ -226,6 +253,16 @@ def format_double(number: float) -> bytes:
         if len(text) - text.index(".") <= 7 or 1e-3 <= number < 1e4 or 1e-3 <= -number < 1e4:
             return text.encode("ascii")
     return _format_digits(text)
+
+
+def _format_millionths(number: i64) -> bytes:
+    """Return a positive number of millionths, which is not whole, in decimal."""
+    whole = format_integer(number // 1_000_000)
+    first: i64 = number // 1000 % 1000
+    last: i64 = number % 1000
+    if last == 0:
+        return whole + _ONLY_DECIMALS[first]
+    return b"%b%b%b" % (whole, _FIRST_DECIMALS[first], _LAST_DECIMALS[last])
 
 
 def _format_digits(text: str) -> bytes:
@@ -257,6 +294,18 @@ def _format_digits(text: str) -> bytes:
             plain += "." + digits[1:]
         plain += f"e{magnitude:+d}"
     return (sign + plain).encode("ascii")
+
+
+def format_four_decimals(number: float) -> bytes:
+    """Return a double in C's "%.4f" format."""
+    if 0.0 < number < 1e8:
+        scaled = number * 1e4
+        rounded: i64 = int(scaled + 0.5)
+        # Near a tie, the rounding error of the product could decide.
+        if abs(scaled - float(rounded)) < 0.49:
+            whole = format_integer(rounded // 10_000)
+            return b"%b%b%b" % (whole, _FIRST_DECIMALS[rounded // 10 % 1000], DIGITS[rounded % 10])
+    return b"%.4f" % number
 
 
 def format_exact(number: float) -> bytes:

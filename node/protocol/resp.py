@@ -19,7 +19,6 @@ from importlib import import_module
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 
-from librt.strings import BytesWriter
 from mypy_extensions import i64, mypyc_attr
 
 from sentrio.node.protocol.number import format_double
@@ -165,8 +164,12 @@ class ReplyError(Exception):
 
 
 CACHED_LENGTHS: Final = 2048
-VARYING: Final = -1
-MIXED: Final = -2
+# The first bytes of aggregates.
+ARRAY: Final = 42
+MAP: Final = 37
+SET: Final = 126
+PUSH: Final = 62
+_KINDS: Final = {ARRAY: b"*", MAP: b"%", SET: b"~", PUSH: b">"}
 BULK_HEADS: Final = [b"$%d\r\n" % n for n in range(CACHED_LENGTHS)]
 _INTEGERS: Final = [b":%d\r\n" % n for n in range(CACHED_LENGTHS)]
 # The parts of larger numbers: the leading digits, and the last three digits.
@@ -189,15 +192,17 @@ def encode(reply: Reply, protocol: int) -> bytes:
         if size < CACHED_LENGTHS:
             return b"%b%b\r\n" % (BULK_HEADS[size], reply)
         return b"$%d\r\n%b\r\n" % (size, reply)
+    if type(reply) is Status:
+        return reply.wire
     kind = type(reply)
     if kind is int:
         return encode_integer(reply)
-    if kind is Status:
-        return reply.wire  # type: ignore[no-any-return]
     if reply is None:
         return b"$-1\r\n" if protocol == 2 else b"_\r\n"
     if kind is list:
-        return _encode_items(b"*%d\r\n" % len(reply), reply, protocol)
+        return _encode_items(ARRAY, reply, protocol)
+    if type(reply) is Map:
+        return _encode_items(ARRAY if protocol == 2 else MAP, reply.items, protocol)
     return _encode_rare(reply, kind, protocol)
 
 
@@ -211,48 +216,22 @@ def encode_integer(number: int) -> bytes:
     return b":%d\r\n" % number
 
 
-def _encode_items(start: bytes, items: list[Reply], protocol: int) -> bytes:
-    """Return ``start`` followed by the encodings of ``items``."""
-    if not items:
-        return start
-    # Most arrays consist of short strings. If all have the same length, one join encodes them.
-    size = _find_length(items)
-    if size >= 0:
-        head = BULK_HEADS[size]
-        return b"%b%b%b\r\n" % (start, head, (CRLF + head).join(items))
-    if size == VARYING:
-        out = BytesWriter()
-        out.write(start)
-        for item in items:
-            if type(item) is not bytes:
-                break
-            length: i64 = len(item)
-            if length >= CACHED_LENGTHS:
-                break  # A join copies long strings only once.
-            out.write(BULK_HEADS[length])
-            out.write(item)
-            out.write(CRLF)
-        else:
-            return out.getvalue()
-    return start + b"".join([encode(item, protocol) for item in items])
+def _encode_items(kind: int, items: list[Reply], protocol: int) -> bytes:
+    """Encode an aggregate whose first byte is ``kind``."""
+    wire = encode_plain(kind, items, protocol)
+    if wire is not None:
+        return wire
+    count = len(items) // 2 if kind == MAP else len(items)
+    parts = [encode(item, protocol) for item in items]
+    parts.insert(0, b"%b%d\r\n" % (_KINDS[kind], count))
+    return b"".join(parts)
 
 
-def _find_length(items: list[Reply]) -> int:
-    """Return the common length of ``items`` if all are short strings of the same length.
-
-    Otherwise return MIXED at the first item that is not a string (or if the first is long), or
-    VARYING at the first string of another length.
-    """
-    first = items[0]
-    if type(first) is not bytes or len(first) >= CACHED_LENGTHS:
-        return MIXED
-    size = len(first)
-    for item in items:
-        if type(item) is not bytes:
-            return MIXED
-        if len(item) != size:
-            return VARYING
-    return size
+def join_plain(kind: int, items: list[Reply], protocol: int) -> bytes | None:
+    """The Python fallback for `encode_plain` of scanner.c. It takes only arrays of strings."""
+    if kind != ARRAY or set(map(type, items)) != {bytes}:
+        return None
+    return join_request(items)
 
 
 def _encode_rare(reply: Reply, kind: type, protocol: int) -> bytes:
@@ -277,17 +256,9 @@ def _encode_rare(reply: Reply, kind: type, protocol: int) -> bytes:
         if protocol == 2:
             return b"$%d\r\n%b\r\n" % (len(reply.text), reply.text)
         return b"(%b\r\n" % reply.text
-    items = reply.items
-    if protocol == 2:
-        start = b"*%d\r\n" % len(items)
-    elif kind is Map:
-        start = b"%%%d\r\n" % (len(items) // 2)
-    elif kind is SetReply:
-        start = b"~%d\r\n" % len(items)
-    else:
-        assert kind is Push, kind
-        start = b">%d\r\n" % len(items)
-    return _encode_items(start, items, protocol)
+    assert kind is SetReply or kind is Push, kind
+    first = ARRAY if protocol == 2 else SET if kind is SetReply else PUSH
+    return _encode_items(first, reply.items, protocol)
 
 
 def encode_error(text: bytes) -> bytes:
@@ -400,6 +371,13 @@ encode_request: Final[Callable[[list[bytes]], bytes]] = choose_version(
     "encode_request", join_request
 )
 """Encode a request, for a server or the command log, as an array of bulk strings."""
+
+encode_plain: Final[Callable[[int, list[Reply], int], bytes | None]] = choose_version(
+    "encode_plain", join_plain
+)
+"""Encode an aggregate at once, given its first byte, its items and the protocol.
+
+Return None unless the items are strings, 64-bit integers, nulls, and arrays of these."""
 
 make_argument: Final[Callable[[int, bytes, int], Argument]] = choose_version(
     "Argument", PlainArgument

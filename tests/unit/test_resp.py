@@ -247,11 +247,15 @@ def test_an_array_is_its_items_one_after_another(protocol: int) -> None:
     rng = random.Random(7)
     choice: list[Reply] = [b"", b"a", b"b", b"cc", b"x" * 2047, b"x" * 2048, bytearray(b"z")]
     choice += [7, -1, None, OK, True, 0.5, [], [b"a"], [b"a", [None]], NULL_ARRAY]
+    choice += [-(2**63), 2**63 - 1, 2**63, [[[[[[[[[[b"deep"]]]]]]]]]]]
     for _ in range(3000):
         most = rng.choice([3, 7, len(choice)])
         items = [rng.choice(choice[:most]) for _ in range(rng.randrange(6))]
         expected = b"*%d\r\n" % len(items) + b"".join(encode(item, protocol) for item in items)
         assert encode(items, protocol) == expected
+        head = b"*%d" % (2 * len(items)) if protocol == 2 else b"%%%d" % len(items)
+        body = expected.partition(b"\r\n")[2]
+        assert encode(Map(items * 2), protocol) == b"%b\r\n%b" % (head, body * 2)
 
 
 def test_integers_of_any_length() -> None:

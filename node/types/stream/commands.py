@@ -10,7 +10,6 @@ from collections.abc import Iterator
 from typing import Final
 
 from librt.strings import BytesWriter
-from mypy_extensions import i64
 
 from sentrio.node.engine.arguments import (
     NO_SUCH_KEY,
@@ -27,12 +26,12 @@ from sentrio.node.engine.offloading import LOOKUP_NS, BatchedArray, offload_elem
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_STREAM
 from sentrio.node.protocol.resp import (
-    CRLF,
     NULL_ARRAY,
     OK,
     Encoded,
     Reply,
     ReplyError,
+    encode,
 )
 from sentrio.node.types.stream.entry_block import StreamEntry
 from sentrio.node.types.stream.entry_id import (
@@ -101,36 +100,20 @@ def range_end(argument: bytes) -> int:
 
 
 # Precomputed RESP headers, to minimize the number of writes per entry.
-_ID_HEADERS: Final = [b"*2\r\n$%d\r\n" % size for size in range(42)]
-_ARRAY_HEADERS: Final = [b"\r\n*%d" % size for size in range(128)]
-_BULK_HEADERS: Final = [b"\r\n$%d\r\n" % size for size in range(256)]
 
 
 def encode_entries(entries: list[StreamEntry]) -> Encoded:
-    """Encode an array of entries. The bytes are the same in RESP2 and RESP3.
-
-    This is several times faster than replying with nested lists.
-    """
-    out = BytesWriter()
-    out.write(b"*%d\r\n" % len(entries))
-    for entry in entries:
-        write_entry(out, entry)
-    return Encoded(out.getvalue())
+    """Encode an array of entries. The bytes are the same in RESP2 and RESP3."""
+    return Encoded(encode([_describe(entry) for entry in entries], 2))
 
 
 def write_entry(out: BytesWriter, entry: StreamEntry) -> None:
     """Write an entry in RESP, as ``[id, [field, value, ...]]``."""
-    text = format_id_parts(entry.time, entry.sequence)
-    out.write(_ID_HEADERS[len(text)])
-    out.write(text)
-    words = entry.words
-    count: i64 = len(words)
-    out.write(_ARRAY_HEADERS[count] if count < 128 else b"\r\n*%d" % count)
-    for word in words:
-        size: i64 = len(word)
-        out.write(_BULK_HEADERS[size] if size < 256 else b"\r\n$%d\r\n" % size)
-        out.write(word)
-    out.write(CRLF)
+    out.write(encode(_describe(entry), 2))
+
+
+def _describe(entry: StreamEntry) -> list[Reply]:
+    return [format_id_parts(entry.time, entry.sequence), entry.words]
 
 
 class _AddTrimOptions:

@@ -385,9 +385,11 @@ class EntryBlock:
     def _get(self, at: i64, fields: list[bytes]) -> StreamEntry:
         """Return the entry at a position."""
         data = self.data
-        identifier = self._id_at(at)
         same_fields = data[at] & SAME_FIELDS != 0
-        at = find_end(data, find_end(data, at + 2))
+        time = _add(self._time, read_integer(data, at + 2))
+        at = find_end(data, at + 2)
+        sequence = _add(self._sequence, read_integer(data, at))
+        at = find_end(data, at)
         words: list[bytes] = []
         if same_fields:
             for field in fields:
@@ -400,7 +402,7 @@ class EntryBlock:
                 at = find_end(data, at)
                 words.append(read_text(data, at))
                 count -= 1
-        return StreamEntry(identifier >> 64, identifier & MAX_UINT64, words)
+        return StreamEntry(time, sequence, words)
 
     # Deleting.
 

@@ -10,6 +10,7 @@ from sentrio.node.engine.command import Group, KeySpec, key
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.offloading import LOOKUP_NS, offload
 from sentrio.node.engine.session import Session
+from sentrio.node.protocol.number import format_four_decimals
 from sentrio.node.protocol.resp import NULL_ARRAY, Encoded, Reply, ReplyError
 from sentrio.node.types.zset.commands import store_scores, zadd
 from sentrio.node.types.zset.geohash import (
@@ -52,10 +53,6 @@ def _take_coordinates(args: ArgumentCursor) -> tuple[float, float]:
     if not is_valid_position(longitude, latitude):
         raise ReplyError(b"ERR invalid longitude,latitude pair %f,%f" % (longitude, latitude))
     return longitude, latitude
-
-
-def _format_distance(meters: float) -> bytes:
-    return b"%.4f" % meters
 
 
 def _coordinates(ctx: Session, score: float) -> Reply:
@@ -159,7 +156,7 @@ def geodist(ctx: Session, argv: list[bytes]) -> Reply:
     other = zset.score(argv[3])
     if one is None or other is None:
         return None
-    return _format_distance(haversine_distance(*decode(one), *decode(other)) / size)
+    return format_four_decimals(haversine_distance(*decode(one), *decode(other)) / size)
 
 
 class GeoSearch:
@@ -330,7 +327,7 @@ class GeoSearch:
         for member, score, distance in self.find():
             reply: list[Reply] = [member]
             if self.with_distance:
-                reply.append(_format_distance(distance / self.unit))
+                reply.append(format_four_decimals(distance / self.unit))
             if self.with_hash:
                 reply.append(int(score))
             if self.with_coordinates:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import re
+from decimal import Decimal
 from math import inf
 
 import pytest
@@ -13,6 +14,7 @@ from hypothesis import strategies as st
 from sentrio.node.protocol.number import (
     format_double,
     format_exact,
+    format_four_decimals,
     is_integer,
     parse_bound,
     parse_float,
@@ -202,3 +204,19 @@ def test_exact_format() -> None:
     assert format_exact(3.0) == b"3"
     assert format_exact(-inf) == b"-inf"
     assert format_exact(1e20) == b"1e+20"
+
+
+@given(st.integers(-(10**17), 10**17), st.integers(0, 8))
+@example(1, 6)
+@example(1, 7)
+@example(3_999_999_999_999_999, 6)
+@example(9_007_199_254_740_993, 6)
+def test_short_decimals(digits: int, places: int) -> None:
+    """These have faster ways in both directions, which must agree with Python's."""
+    text = f"{Decimal(digits).scaleb(-places):f}"
+    number = float(text)
+    assert parse_float(text.encode()) == number
+    assert parse_bound(b"(" + text.encode()) == (number, True)
+    assert format_four_decimals(number) == b"%.4f" % number
+    if abs(number) < 2**53:
+        assert Decimal(format_double(number).decode()) == Decimal(repr(number))

@@ -1,0 +1,78 @@
+#include "net/reply_writer.h"
+
+#include "base/number.h"
+#include "base/pyutil.h"
+#include "formats/resp.h"
+
+#define REPLY_MAX_DEPTH 8
+
+/* Return the size of a list's encoding, or -1 if it has an item of another kind. */
+static Py_ssize_t
+reply_measure(PyObject *items, int is_resp3, int depth)
+{
+    Py_ssize_t size = resp_header_size(PyList_GET_SIZE(items));
+    for (Py_ssize_t i = 0; i < PyList_GET_SIZE(items); i++) {
+        PyObject *item = PyList_GET_ITEM(items, i);
+        Py_ssize_t more = -1;
+        if (PyBytes_CheckExact(item)) {
+            more = resp_header_size(Py_SIZE(item)) + Py_SIZE(item) + 2;
+        } else if (PyLong_CheckExact(item)) {
+            int overflow;
+            int64_t number = PyLong_AsLongLongAndOverflow(item, &overflow);
+            if (!overflow)
+                more = number < 0 ? resp_header_size(-(uint64_t)number) + 1
+                                  : resp_header_size(number);
+        } else if (item == Py_None) {
+            more = is_resp3 ? 3 : 5;
+        } else if (PyList_CheckExact(item) && depth < REPLY_MAX_DEPTH) {
+            more = reply_measure(item, is_resp3, depth + 1);
+        }
+        if (more < 0 || __builtin_add_overflow(size, more, &size))
+            return -1;
+    }
+    return size;
+}
+
+/* Write the items of a list that reply_measure() has accepted. Return the end of the output. */
+static unsigned char *
+reply_write_items(unsigned char *to, PyObject *items, int is_resp3)
+{
+    for (Py_ssize_t i = 0; i < PyList_GET_SIZE(items); i++) {
+        PyObject *item = PyList_GET_ITEM(items, i);
+        if (PyBytes_CheckExact(item)) {
+            to = resp_write_bulk(to, PyBytes_AS_STRING(item), Py_SIZE(item));
+        } else if (PyList_CheckExact(item)) {
+            to = resp_write_header(to, '*', PyList_GET_SIZE(item));
+            to = reply_write_items(to, item, is_resp3);
+        } else {
+            *to++ = item != Py_None ? ':' : is_resp3 ? '_' : '$';
+            if (item != Py_None || !is_resp3)
+                to = number_write_int(to, item == Py_None ? -1 : PyLong_AsLongLong(item));
+            *to++ = '\r';
+            *to++ = '\n';
+        }
+    }
+    return to;
+}
+
+PyObject *
+reply_encode_plain(PyObject *Py_UNUSED(module), PyObject *const *args, Py_ssize_t nargs)
+{
+    Py_ssize_t kind, protocol;
+    if (!py_check_nargs(nargs, 3) || !py_read_ssize(args[0], &kind)
+        || !py_read_ssize(args[2], &protocol))
+        return NULL;
+    PyObject *items = args[1];
+    Py_ssize_t size = PyList_CheckExact(items) ? reply_measure(items, protocol == 3, 1) : -1;
+    if (size < 0)
+        Py_RETURN_NONE;
+    Py_ssize_t count = PyList_GET_SIZE(items), shown = kind == '%' ? count / 2 : count;
+    size += resp_header_size(shown) - resp_header_size(count);
+    PyObject *wire = PyBytes_FromStringAndSize(NULL, size);
+    if (wire == NULL)
+        return NULL;
+    unsigned char *end = resp_write_header(py_bytes_data(wire), kind, shown);
+    end = reply_write_items(end, items, protocol == 3);
+    assert(end == py_bytes_data(wire) + size);
+    return wire;
+}
