@@ -3,6 +3,7 @@
 
 local error, rawget, select, type, xpcall = error, rawget, select, type, xpcall
 local create, getinfo, sethook = coroutine.create, debug.getinfo, debug.sethook
+local collectgarbage = collectgarbage
 local maxn, unpack = table.maxn, unpack
 
 local INSTRUCTIONS = 10000
@@ -108,6 +109,7 @@ function machine.run(number, is_passing, keys, arguments)
     sethook(check_clock, "", INSTRUCTIONS)
     local succeeded, result = xpcall(start, explain)
     sethook()
+    collectgarbage("restart") -- the script may have stopped it
     if succeeded or type(result) ~= "table" then
         return succeeded, result
     end

@@ -302,7 +302,7 @@ class Runner:
         """Return the command that a script calls, or the error for the script."""
         if self.run is None:
             return {b"err": b"ERR redis.call/pcall can only be called inside a script invocation"}
-        if not argv or None in argv:
+        if not argv or any(word is None for word in argv):
             if argv:
                 return {b"err": b"ERR Lua redis lib command arguments must be strings or integers"}
             return {b"err": b"ERR Please specify at least one argument for this redis lib call"}

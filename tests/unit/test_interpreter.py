@@ -162,6 +162,12 @@ def test_memory_is_limited_while_a_script_runs(interpreter: Interpreter) -> None
     assert run(interpreter, "return 1") == b":1\r\n"
 
 
+def test_a_script_stops_the_collector_only_for_itself(interpreter: Interpreter) -> None:
+    run(interpreter, "collectgarbage('stop')")
+    text = "for i = 1, 200000 do local t = {i} end return collectgarbage('count') < 4000"
+    assert run(interpreter, text) == b":1\r\n"
+
+
 def test_libraries_see_little_while_they_are_loaded(interpreter: Interpreter) -> None:
     def load(text: bytes) -> Reply:
         return interpreter.load(interpreter.compile(text, b"@library"))

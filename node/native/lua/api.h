@@ -45,6 +45,7 @@ typedef void (*lua_Hook)(lua_State *L, lua_Debug *event);
 
 #define LUA_MULTRET (-1)
 #define LUA_REGISTRYINDEX (-10000)
+#define LUA_GLOBALSINDEX (-10002)
 #define lua_upvalueindex(i) (-10002 - (i))
 #define lua_pop(L, count) lua_settop(L, -(count) - 1)
 

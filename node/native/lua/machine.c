@@ -16,6 +16,15 @@
 #define MACHINE_VALUE_BYTES 16
 #define MACHINE_TABLE_BYTES 56
 
+/* The collector frees thousands of small blocks in a row, which overflows the fast lists of malloc.
+   So that many bytes of them are kept for reuse, unless a sanitizer is to see each free(). */
+#ifdef __SANITIZE_ADDRESS__
+#define MACHINE_MAX_SPARE_BYTES 0
+#else
+#define MACHINE_MAX_SPARE_BYTES (512 * 1024)
+#endif
+#define MACHINE_MAX_SPARE_BLOCK_BYTES 160
+
 #define MACHINE_NO_MEMORY "not enough memory"
 
 /* Kinds of functions, as in conversion.py. */
@@ -40,6 +49,8 @@ typedef struct {
     /* Memory accounting. */
     lua_Alloc allocate;
     void *allocator;
+    void *spare[MACHINE_MAX_SPARE_BLOCK_BYTES + 1]; /* linked lists of blocks, by exact size */
+    size_t spare_bytes;
     Py_ssize_t used;
     Py_ssize_t limit;
     Py_ssize_t stack_limit; /* bytes of the C stack for a script; 0: no limit */
@@ -60,6 +71,7 @@ typedef struct {
     /* Allocations ignore the limit, because an error would leak Python objects, or leave Lua's
        registry half updated, which loses functions. */
     char limit_suspended;
+    char may_have_stopped; /* the garbage collector */
 } Machine;
 
 #define MACHINE_INTERNAL_ERROR "ERR internal error, see the server's log"
@@ -76,7 +88,19 @@ machine_allocate(void *context, void *block, size_t old, size_t new)
     if (grown > 0 && self->running && !self->limit_suspended
         && (self->fail_allocations || (self->limit && self->used + grown > self->limit)))
         return NULL;
-    void *result = self->allocate(self->allocator, block, old, new);
+    void *result = NULL;
+    if (block == NULL && new <= MACHINE_MAX_SPARE_BLOCK_BYTES && self->spare[new] != NULL) {
+        result = self->spare[new];
+        self->spare[new] = *(void **)result;
+        self->spare_bytes -= new;
+    } else if (new == 0 && old >= sizeof(void *) && old <= MACHINE_MAX_SPARE_BLOCK_BYTES
+               && self->spare_bytes + old <= MACHINE_MAX_SPARE_BYTES) {
+        *(void **)block = self->spare[old];
+        self->spare[old] = block;
+        self->spare_bytes += old;
+    } else {
+        result = self->allocate(self->allocator, block, old, new);
+    }
     if (result != NULL || new == 0)
         self->used += grown;
     return result;
@@ -572,7 +596,10 @@ machine_run(Machine *self, PyObject *const *args, Py_ssize_t nargs)
     }
     lua_settop(L, top);
     lua_sethook(L, NULL, 0, 0);  /* lupa runs Lua without holding the lock */
-    lua_gc(L, LUA_GCRESTART, 0); /* the script may have stopped the collector */
+    /* Restarting also makes the collector take a step, which costs as much as a short script. */
+    if (self->may_have_stopped)
+        lua_gc(L, LUA_GCRESTART, 0);
+    self->may_have_stopped = 0;
     PyObject *result = self->result;
     self->result = NULL;
     return result;
@@ -618,10 +645,26 @@ machine_prepare(lua_State *L)
     return 0;
 }
 
+static lua_CFunction machine_lua_collectgarbage;
+
+static int
+machine_collectgarbage(lua_State *L)
+{
+    if (machine_current != NULL)
+        machine_current->may_have_stopped = 1;
+    return machine_lua_collectgarbage(L);
+}
+
 void
 machine_open(lua_State *L)
 {
     machine_last_opened = L;
+    lua_getfield(L, LUA_GLOBALSINDEX, "collectgarbage");
+    machine_lua_collectgarbage = lua_tocfunction(L, -1);
+    assert(machine_lua_collectgarbage && machine_lua_collectgarbage != machine_collectgarbage);
+    lua_pop(L, 1);
+    lua_pushcclosure(L, machine_collectgarbage, 0);
+    lua_setfield(L, LUA_GLOBALSINDEX, "collectgarbage");
     lua_createtable(L, 0, 3);
     lua_createtable(L, 0, 24);
     lua_pushvalue(L, -1);
@@ -665,6 +708,11 @@ machine_dealloc(Machine *self)
         machine_current = NULL;
     if (self->L != NULL)
         lua_setallocf(self->L, self->allocate, self->allocator);
+    for (size_t size = 0; size <= MACHINE_MAX_SPARE_BLOCK_BYTES; size++)
+        for (void *block; (block = self->spare[size]) != NULL;) {
+            self->spare[size] = *(void **)block;
+            self->allocate(self->allocator, block, size, 0);
+        }
     /* This closes the state. */
     Py_CLEAR(self->runtime);
     Py_CLEAR(self->functions);
