@@ -140,7 +140,7 @@ def run_router(arguments: Sequence[str]) -> int:
         "router",
         "router",
         ROLE_MASTER,
-        composition.set_defaults,
+        lambda config: None,
         refuse_statement,
         composition.compose,
         lambda config: "router",

@@ -68,12 +68,6 @@ REMOTE: Final[Sequence[Group]] = (
 )
 
 
-def set_defaults(config: Config) -> None:
-    """Set the defaults that differ from a data node's, for directives that are not configured."""
-    # A router waits for nodes, which often need the same cores. Polling would take time from them.
-    config.adopt("busy-poll-us", 0)
-
-
 def compose(
     config: Config,
     log: Log,

@@ -118,14 +118,13 @@ NETWORK: Final[list[Directive]] = [
     ),
     Integer(
         "busy-poll-us",
-        50,
+        0,
         0,
         1000,
         "Microseconds for which the server polls for the next request before it sleeps, while "
         "requests follow each other that fast; 0 for never. A server that works more than it "
         "waits, and has a core to itself, polls up to six times as long, but at most 1 ms. That "
-        "serves fast clients sooner, and takes more processor time. Only on Linux. A router's "
-        "default is 0.",
+        "serves fast clients sooner, and takes more processor time. Try 50. Only on Linux.",
     ),
     Integer(
         "slow-read-threshold",
