@@ -158,6 +158,8 @@ def timeout_ms(argument: bytes, now: int = 0) -> int:
     >>> timeout_ms(b"0.1"), timeout_ms(b"0.0001")
     (100, 1)
     """
+    if len(argument) < 10 and is_integer(argument) and argument[0] != 45:
+        return to_integer(argument) * 1000
     number = parse_long_double(argument)
     if number is None:
         raise ReplyError(b"ERR timeout is not a float or out of range")
@@ -188,8 +190,8 @@ def timeout_ms(argument: bytes, now: int = 0) -> int:
 
 
 def find_typed(db: Database, key: bytes, kind: type[C]) -> C | None:
-    """Return the collection at ``key`` for reading, or None. Raises WRONG_TYPE for another type."""
-    value = db.find(key)
+    """Return the collection at ``key`` as ``db.view`` does. Raises WRONG_TYPE for another type."""
+    value = db.view(key)
     if value is None:
         return None
     if isinstance(value, kind):
@@ -208,11 +210,11 @@ def find_typed_for_write(db: Database, key: bytes, kind: type[C]) -> C | None:
 
 
 def find_untouched(db: Database, key: bytes) -> Value | None:
-    """Return the value at ``key``, counting a hit or a miss, without marking the key as used."""
+    """Return the value at ``key`` as ``db.view`` does, but without marking the key as used."""
     keyspace = db.keyspace
     touches_keys = keyspace.touches_keys
     keyspace.touches_keys = False
-    value = db.find(key)
+    value = db.view(key)
     keyspace.touches_keys = touches_keys
     return value
 

@@ -20,7 +20,7 @@ from sentrio.node.engine.arguments import (
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol import pattern
-from sentrio.node.protocol.number import MAX_INTEGER
+from sentrio.node.protocol.number import MAX_INTEGER, is_integer, to_integer
 from sentrio.node.protocol.resp import Reply, ReplyError
 
 # Expiry.
@@ -134,6 +134,8 @@ def scan_cursor(argument: bytes) -> int:
 
     Like Redis, call this before the key is looked up, and ``scan_options`` afterwards.
     """
+    if is_integer(argument) and argument[0] != 45:
+        return to_integer(argument)
     text = cut_at_nul(argument)
     if not text:
         return 0

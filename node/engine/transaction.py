@@ -35,5 +35,6 @@ class Transaction:
     def add(self, command: Command, argv: list[bytes]) -> None:
         """Queue a client's request."""
         self.queue.append(QueuedCommand(command, argv))
-        self.memory += sum(map(len, argv)) + ARGUMENT_MEMORY * len(argv)
+        for argument in argv:
+            self.memory += len(argument) + ARGUMENT_MEMORY
         self.flags |= command.flags

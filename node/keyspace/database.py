@@ -81,6 +81,8 @@ class Database:
         "keyspace",
         "table",
         "_find",
+        "_read",
+        "_probe",
         "value_memory",
         "value_indexes",
         "watches",
@@ -117,6 +119,8 @@ class Database:
         """Replace the table of keys. The caller accounts for their values."""
         self.table = table
         self._find = table.find  # Looking up the method would take longer than finding a key.
+        self._read = table.read
+        self._probe = table.probe
 
     @property
     def count(self) -> int:
@@ -141,13 +145,40 @@ class Database:
         Counts a hit or a miss, and updates the key's access clock.
         """
         keyspace = self.keyspace
-        value = self._find(key, keyspace.boxed_now, keyspace.touches_keys and keyspace.lru)
+        touch = keyspace.touches_keys and keyspace.lru
+        return self._count_read(key, self._find(key, keyspace.boxed_now, touch))
+
+    def view(self, key: bytes) -> Value | None:
+        """Like :meth:`find`, but faster for small collections, which stay packed.
+
+        The result may be a copy. The caller must neither change nor store it, nor read its
+        ``memory``.
+        """
+        keyspace = self.keyspace
+        touch = keyspace.touches_keys and keyspace.lru
+        return self._count_read(key, self._read(key, keyspace.boxed_now, touch))
+
+    def exists(self, key: bytes) -> bool:
+        """Return whether ``key`` exists. Counts a hit or a miss, but leaves its access clock."""
+        keyspace = self.keyspace
+        if self._probe(key, keyspace.boxed_now, False) or self._find_expired(key) is not None:
+            keyspace.statistics.hits += 1
+            return True
+        self._count_miss(key)
+        return False
+
+    def _count_miss(self, key: bytes) -> None:
+        keyspace = self.keyspace
+        keyspace.statistics.misses += 1
+        if keyspace.notify_flags & EVENT_KEY_MISS:
+            keyspace.emit(self, key, EVENT_KEY_MISS, b"keymiss")
+
+    def _count_read(self, key: bytes, value: Value | None) -> Value | None:
+        keyspace = self.keyspace
         if value is None:
             value = self._find_expired(key)
             if value is None:
-                keyspace.statistics.misses += 1
-                if keyspace.notify_flags & EVENT_KEY_MISS:
-                    keyspace.emit(self, key, EVENT_KEY_MISS, b"keymiss")
+                self._count_miss(key)
                 return None
         if keyspace.lfu:
             self._update_lfu(key)
@@ -179,6 +210,19 @@ class Database:
         if keyspace.lfu and value is not None:
             self._update_lfu(key)
         return value
+
+    def touch(self, key: bytes) -> bool:
+        """Return whether :meth:`find_for_write` would find ``key``, with the same effects.
+
+        For commands that change only the deadline. The value stays packed.
+        """
+        keyspace = self.keyspace
+        touch = keyspace.touches_keys and keyspace.lru
+        if not self._probe(key, keyspace.boxed_now, touch) and self._find_expired(key) is None:
+            return False
+        if keyspace.lfu:
+            self._update_lfu(key)
+        return True
 
     def peek(self, key: bytes) -> Value | None:
         """Return the value of ``key``, or None. Neither count nor record the access."""

@@ -102,6 +102,12 @@ class PlainTable:
             entry.clock = now // 1000 & CLOCK_MASK
         return entry.value
 
+    def read(self, key: bytes, now: int, touch: bool) -> Value | None:
+        return self.find(key, now, touch)
+
+    def probe(self, key: bytes, now: int, touch: bool) -> bool | None:
+        return None if self.find(key, now, touch) is None else True
+
     def find_many(self, words: list[bytes], now: int, touch: bool) -> list[Value | None]:
         return [self.find(key, now, touch) for key in words[1:]]
 
@@ -285,9 +291,14 @@ def enter_fork_child() -> None:
         begin()
 
 
+def _sum_memory(tables: list[KeyTable]) -> int:
+    return sum([table.memory for table in tables])
+
+
 _fork_child_hooks: Final[list[Callable[[], None]]] = []
 
 set_tables_shared: Callable[[bool], None] = _ignore_shared
+sum_memory: Callable[[list[KeyTable]], int] = _sum_memory
 _table_type: Callable[..., KeyTable] = cast("Callable[..., KeyTable]", PlainTable)
 
 if USE_C:
@@ -295,6 +306,7 @@ if USE_C:
 
     _table_type = key_table.KeyTable
     set_tables_shared = key_table.set_shared
+    sum_memory = key_table.sum_memory
     _fork_child_hooks.extend((key_table.enter_fork_child, containers.enter_fork_child))
 
 

@@ -12,6 +12,7 @@ from sentrio.node.keyspace.key_table import (
     DEADLINE_MEMORY,
     ENTRY_MEMORY,
     set_tables_shared,
+    sum_memory,
 )
 from sentrio.node.keyspace.logged_state import LoggedState
 from sentrio.node.keyspace.observer import KeyspaceObserver
@@ -187,9 +188,9 @@ class Keyspace:
     @property
     def used_memory(self) -> int:
         """The bytes that all data occupy, including those that are yet to be freed."""
-        used = self.trash.memory
+        used = self.trash.memory + sum_memory([db.table for db in self.databases])
         for db in self.databases:
-            used += db.memory
+            used += db.value_memory
         return used
 
     def set_shared(self, is_shared: bool, child: object = None) -> None:

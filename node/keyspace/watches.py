@@ -74,6 +74,8 @@ class WatchedKeys:
         )
 
     def _clear(self) -> None:
+        if not self.watches:
+            return
         for watch in self.watches.values():
             watches = watch.db.watches[watch.key]
             del watches[watch]

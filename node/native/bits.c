@@ -2,6 +2,8 @@
 
 #include "base/platform.h"
 
+#include <locale.h>
+
 #include "base/pyutil.h"
 #include "formats/crc64.h"
 #include "types/bitmap.h"
@@ -21,14 +23,53 @@ bits_checksum(PyObject *Py_UNUSED(module), PyObject *args)
     return PyLong_FromUnsignedLongLong(crc);
 }
 
+#define BITS_MAX_DECIMAL_BYTES 40
+
+/* Return whether an object is a short decimal without an exponent, such as b"-1.5". */
+static int
+bits_is_decimal(PyObject *text)
+{
+    if (!PyBytes_Check(text) || Py_SIZE(text) > BITS_MAX_DECIMAL_BYTES)
+        return 0;
+    const char *begin = PyBytes_AS_STRING(text), *at = begin + (*begin == '-');
+    size_t digits = strspn(at, "0123456789");
+    at += digits;
+    if (*at == '.')
+        at += 1 + strspn(at + 1, "0123456789");
+    return digits && at == begin + Py_SIZE(text);
+}
+
+/* add_decimals(a, b) */
+static PyObject *
+bits_add_decimals(PyObject *Py_UNUSED(module), PyObject *const *args, Py_ssize_t nargs)
+{
+    if (!py_check_nargs(nargs, 2))
+        return NULL;
+    if (__LDBL_MANT_DIG__ != 64 || *localeconv()->decimal_point != '.' || !bits_is_decimal(args[0])
+        || !bits_is_decimal(args[1]))
+        Py_RETURN_NONE;
+    long double sum =
+        strtold(PyBytes_AS_STRING(args[0]), NULL) + strtold(PyBytes_AS_STRING(args[1]), NULL);
+    char text[2 * BITS_MAX_DECIMAL_BYTES];
+    int size = snprintf(text, sizeof text, "%.17Lf", sum);
+    while (text[size - 1] == '0')
+        size--;
+    size -= text[size - 1] == '.';
+    int is_negative_zero = size == 2 && text[0] == '-' && text[1] == '0';
+    return PyBytes_FromStringAndSize(text + is_negative_zero, size - is_negative_zero);
+}
+
 static PyMethodDef module_functions[] = {
     PY_METHOD("checksum", bits_checksum, METH_VARARGS),
+    PY_METHOD("add_decimals", bits_add_decimals, METH_FASTCALL),
     PY_METHOD("combine", bitmap_combine, METH_VARARGS),
     PY_METHOD("count", bitmap_count, METH_VARARGS),
     PY_METHOD("find_near", geohash_find_near, METH_FASTCALL),
     PY_METHOD("find_run", hll_find_run, METH_FASTCALL),
     PY_METHOD("locate", hll_locate, METH_O),
     PY_METHOD("add_dense", hll_add_dense, METH_FASTCALL),
+    PY_METHOD("merge_registers", hll_merge_registers, METH_FASTCALL),
+    PY_METHOD("count_registers", hll_count_registers, METH_FASTCALL),
     PY_METHOD("read_estimate", hll_read_estimate, METH_O),
     {0},
 };

@@ -35,8 +35,9 @@ key_table_require(KeyTable *self, PyObject *key)
 
 /* Reading. */
 
-static PyObject *
-key_table_find(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
+static inline PyObject *
+key_table_look_up(KeyTable *self, PyObject *const *args, Py_ssize_t nargs,
+                  PyObject *(*load)(KeyTable *, Entry *))
 {
     if (!py_check_nargs(nargs, 3) || !table_check_key(args[0]))
         return NULL;
@@ -48,7 +49,25 @@ key_table_find(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
         Py_RETURN_NONE;
     if (args[2] == Py_True)
         table_touch(entry, now);
-    return packing_use(self, entry);
+    return load == NULL ? Py_NewRef(Py_True) : load(self, entry);
+}
+
+static PyObject *
+key_table_find(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
+{
+    return key_table_look_up(self, args, nargs, packing_use);
+}
+
+static PyObject *
+key_table_read(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
+{
+    return key_table_look_up(self, args, nargs, packing_read);
+}
+
+static PyObject *
+key_table_probe(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
+{
+    return key_table_look_up(self, args, nargs, NULL);
 }
 
 static PyObject *
@@ -392,6 +411,8 @@ key_table_dealloc(KeyTable *self)
 
 static PyMethodDef key_table_methods[] = {
     PY_METHOD("find", key_table_find, METH_FASTCALL),
+    PY_METHOD("probe", key_table_probe, METH_FASTCALL),
+    PY_METHOD("read", key_table_read, METH_FASTCALL),
     PY_METHOD("find_many", key_table_find_many, METH_FASTCALL),
     PY_METHOD("stored", key_table_stored, METH_O),
     PY_METHOD("view", key_table_view, METH_O),
@@ -454,7 +475,31 @@ module_set_shared(PyObject *Py_UNUSED(module), PyObject *flag)
     Py_RETURN_NONE;
 }
 
+static PyObject *
+module_sum_memory(PyObject *Py_UNUSED(module), PyObject *tables)
+{
+    if (!PyList_Check(tables))
+        return PyErr_Format(PyExc_TypeError, "sum_memory takes a list");
+    Py_ssize_t total = 0;
+    for (Py_ssize_t i = 0; i < PyList_GET_SIZE(tables); i++) {
+        PyObject *table = PyList_GET_ITEM(tables, i);
+        if (Py_IS_TYPE(table, &key_table_type)) {
+            total += ((KeyTable *)table)->memory;
+            continue;
+        }
+        PyObject *number = PyObject_GetAttrString(table, "memory"); /* of the fallback */
+        Py_ssize_t memory;
+        int ok = number != NULL && py_read_ssize(number, &memory);
+        Py_XDECREF(number);
+        if (!ok)
+            return NULL;
+        total += memory;
+    }
+    return PyLong_FromSsize_t(total);
+}
+
 static PyMethodDef module_functions[] = {
+    PY_METHOD("sum_memory", module_sum_memory, METH_O),
     PY_METHOD("enter_fork_child", cow_enter_child, METH_NOARGS),
     PY_METHOD("set_shared", module_set_shared, METH_O),
     {0},

@@ -19,6 +19,9 @@ def set_shared(is_shared: bool, /) -> None:
     While it does, commands do not update access clocks, which would cause copy-on-write.
     """
 
+def sum_memory(tables: list[KeyTable], /) -> int:
+    """Return the total ``memory`` of tables. With `maxmemory`, each command needs it."""
+
 def enter_fork_child() -> None:
     """Return copies of strings from now on. Call this in a forked child.
 
@@ -66,6 +69,15 @@ class KeyTable:
 
     def find(self, key: bytes, now: object, touch: bool, /) -> Value | None:
         """Return the value of a key that has not expired, and set its clock if ``touch``."""
+
+    def read(self, key: bytes, now: object, touch: bool, /) -> Value | None:
+        """Like :meth:`find`, but a packed value stays packed, and the result is a copy of it.
+
+        The caller must neither change nor store it, nor read its ``memory``.
+        """
+
+    def probe(self, key: bytes, now: object, touch: bool, /) -> bool | None:
+        """Like :meth:`find`, but return True instead of the value."""
 
     def find_many(self, words: list[bytes], now: object, touch: bool, /) -> list[Value | None]:
         """Return the results of :meth:`find` for ``words[1:]``. They must not be modified."""

@@ -10,7 +10,10 @@ the output never shows it.
 """
 
 import re
+from collections.abc import Callable
 from typing import Final
+
+from sentrio.node.system.compilation import USE_C
 
 LongDouble = tuple[int, int]
 
@@ -213,8 +216,25 @@ def add_long_double(a: bytes, b: bytes) -> bytes:
 
     Raises ValueError if a text is not a number, and OverflowError if the sum is not finite.
     """
+    total = add_decimals(a, b)
+    if total is not None:
+        return total
     x = parse_long_double(a)
     y = parse_long_double(b)
     if x is None or y is None:
         raise ValueError("value is not a valid float")
     return format_long_double(add(x, y))
+
+
+def _add_nothing(a: bytes, b: bytes) -> bytes | None:
+    return None
+
+
+# add_decimals(a, b): return what `add_long_double` would, computed by the processor. Return None if
+# that has another format, or unless both texts are short decimals without an exponent.
+add_decimals: Callable[[bytes, bytes], bytes | None] = _add_nothing
+
+if USE_C:
+    from sentrio.node.native import bits
+
+    add_decimals = bits.add_decimals

@@ -198,6 +198,7 @@ class Server:
             (
                 "hash-max-listpack-entries",
                 "hash-max-listpack-value",
+                "hll-sparse-max-bytes",
                 "list-max-listpack-size",
                 "list-compress-depth",
                 "set-max-intset-entries",
@@ -235,6 +236,8 @@ class Server:
         values = self.limits
         values.hash_max_listpack_entries = config.integer("hash-max-listpack-entries")
         values.hash_max_listpack_value = config.integer("hash-max-listpack-value")
+        values.hll_sparse_max_bytes = config.integer("hll-sparse-max-bytes")
+        values.proto_max_bulk_len = config.integer("proto-max-bulk-len")
         values.list_max_listpack_size = config.integer("list-max-listpack-size")
         values.list_compress_depth = config.integer("list-compress-depth")
         values.set_max_intset_entries = config.integer("set-max-intset-entries")

@@ -160,9 +160,9 @@ class Transactions(Component):
                 if no_touch:
                     keyspace.touches_keys = queued.command.name == b"touch"
                 if ctx.gate & GATE_RESTRICTED:
-                    reply = self._check(ctx, queued)
-                    if reply is not None:
-                        replies.append(reply)
+                    denial = self._check(ctx, queued)
+                    if denial is not None:
+                        replies.append(denial)
                         continue
                 reply = engine.call(ctx, queued.command, queued.argv)
                 if ctx.protocol != protocol:

@@ -19,6 +19,7 @@ from sentrio.node.types.string.bitwise import (
     XOR,
     combine_bits,
 )
+from sentrio.node.types.string.hyperloglog import EMPTY, REGISTERS, HllEditor, locate
 from tests.implementations import Implementation
 
 
@@ -81,3 +82,25 @@ def test_both_versions_are_equal() -> None:
             assert bitwise.PYTHON_FALLBACKS[5](outdated) == bitwise.read_estimate(
                 bytearray(outdated)
             )
+
+
+@pytest.mark.needs_c
+@pytest.mark.parametrize("count", [0, 5, 300, 5000])
+def test_registers_are_read_alike(count: int) -> None:
+    """From sparse and dense HyperLogLogs, and from damaged ones."""
+    draw = random.Random(count)
+    editor = HllEditor(EMPTY, 3000)
+    for number in range(count):
+        editor.update_register(*locate(b"%d" % number))
+    whole = bytes(editor.value)
+    at = draw.randrange(16, len(whole))
+    for value in (whole, whole[:-1], whole + b"\x80", whole[:at] + b"\x41" + whole[at + 1 :]):
+        assert bitwise.count_registers(value, False) == bitwise.PYTHON_FALLBACKS[7](value, False)
+        fast = bytearray(draw.choices(range(3), k=REGISTERS))
+        slow = fast.copy()
+        is_valid = bitwise.merge_registers(fast, value)
+        assert is_valid == bitwise.PYTHON_FALLBACKS[6](slow, value)
+        assert is_valid or value is not whole
+        if is_valid:
+            assert fast == slow
+            assert bitwise.count_registers(fast, True) == bitwise.PYTHON_FALLBACKS[7](slow, True)

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from random import Random
+from typing import cast
 
 import pytest
 
@@ -276,6 +277,22 @@ def test_the_last_hashes_in_use_are_objects() -> None:
     assert count_objects(db) == IN_USE
     assert abs(db.memory - memory) < memory / 100
     check_account(db)
+
+
+def test_views_leave_values_packed_and_stay_as_they_are() -> None:
+    db = fill(Keyspace(1, TYPES, Limits()), 3 * IN_USE)
+    memory = db.memory
+    held = db.view(b"0")
+    fields = cast("Hash", db.view(b"1")).fields
+    for number in range(2, 100):
+        assert cast("Hash", db.view(b"%d" % number)).get(b"number") == b"%d" % number
+        assert db.exists(b"%d" % number)
+        assert db.touch(b"%d" % number)
+        entry = db.table.get_entry(b"%d" % number)
+        assert entry is not None
+        assert entry.value is None
+    assert (cast("Hash", held).get(b"number"), fields.get(b"number")) == (b"0", b"1")
+    assert db.memory == memory
 
 
 def test_a_hash_that_a_command_holds_remains_the_same() -> None:

@@ -27,6 +27,7 @@ packing_free(KeyTable *self)
     for (int kind = 0; kind < PACKED_KINDS; kind++) {
         PyMem_RawFree(self->recent[kind].ring);
         Py_XDECREF(self->recent[kind].type);
+        Py_XDECREF(self->recent[kind].scratch);
     }
     Py_XDECREF(self->unpack);
     Py_XDECREF(self->limits);
@@ -64,6 +65,13 @@ packing_container_of(PyObject *value)
     if (name == NULL && (name = PyUnicode_InternFromString("packable_elements")) == NULL)
         return NULL;
     return PyObject_GetAttr(value, name);
+}
+
+static Slice
+packing_bytes_of(Entry *entry)
+{
+    assert(entry_is_packed(entry));
+    return entry_is_external(entry) ? slice_of(entry_object(entry)) : entry_inline_value(entry);
 }
 
 /* Put a key's hash into the ring, and return the oldest one, which it replaces. */
@@ -157,6 +165,29 @@ packing_view(KeyTable *self, Entry *entry)
 }
 
 PyObject *
+packing_read(KeyTable *self, Entry *entry)
+{
+    if (!entry_is_packed(entry))
+        return entry_load_value(entry);
+    int kind = entry_packed_kind(entry);
+    PyObject *value = self->recent[kind].scratch;
+    if (value != NULL && Py_REFCNT(value) == 1) {
+        PyObject *container = packing_container_of(value);
+        if (container == NULL)
+            return NULL;
+        int is_free = container != Py_None && Py_REFCNT(container) == 2; /* No iterator holds it. */
+        Slice packed = packing_bytes_of(entry);
+        int ok = !is_free || self->codecs[kind].load(container, packed.data, packed.size);
+        Py_DECREF(container);
+        if (is_free)
+            return ok ? Py_NewRef(value) : NULL;
+    }
+    value = packing_view(self, entry);
+    Py_XSETREF(self->recent[kind].scratch, Py_XNewRef(value));
+    return value;
+}
+
+PyObject *
 packing_unpack(KeyTable *self, Entry *entry)
 {
     assert(entry_is_packed(entry));
@@ -200,14 +231,23 @@ packing_store(KeyTable *self, Entry **link, int kind, const unsigned char *packe
 static int
 packing_load_into(KeyTable *self, Entry *entry, PyObject *value, PyObject *container)
 {
-    Slice packed =
-        entry_is_external(entry) ? slice_of(entry_object(entry)) : entry_inline_value(entry);
+    Slice packed = packing_bytes_of(entry);
     if (!self->codecs[entry_packed_kind(entry)].load(container, packed.data, packed.size))
         return 0;
     Py_DECREF(entry_remove_value(entry, &self->memory));
     memcpy(entry_value_address(entry), &value, sizeof value);
     entry->value_size = ENTRY_OBJECT;
     return 1;
+}
+
+/* Prefetch what the next calls of packing_recycle() need, which has long left the cache. */
+static void
+packing_prefetch(KeyTable *self, const RecentValues *recent)
+{
+    uint32_t next = recent->ring[recent->oldest];
+    uint32_t later = recent->ring[(recent->oldest + 1) % PACKING_RING_SIZE];
+    __builtin_prefetch(self->slots[table_slot_index(self, next)]);
+    __builtin_prefetch(&self->slots[table_slot_index(self, later)]);
 }
 
 /* Pack the oldest value, and reuse its object for the packed value of `entry`. This is much faster
@@ -234,6 +274,7 @@ packing_recycle(KeyTable *self, Entry *entry)
         value = NULL;
     else if (packing_load_into(self, entry, value, container)) {
         packing_rotate(recent, entry->hash_bits);
+        packing_prefetch(self, recent);
         Py_INCREF(value);
     } else {
         PyObject *type, *error, *traceback;

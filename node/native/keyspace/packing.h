@@ -34,6 +34,10 @@ int packing_kind_of(const KeyTable *self, const PyTypeObject *type);
    result is a temporary copy. On failure, return NULL with an exception set. */
 PyObject *packing_view(KeyTable *self, Entry *entry);
 
+/* Like packing_view(), but faster: the copy is reused for the next call that finds it released. Its
+   attributes `memory` and `accounted` mean nothing. */
+PyObject *packing_read(KeyTable *self, Entry *entry);
+
 /* Return a new reference to the value, for a command that may change it. On failure, return NULL
    with an exception set. */
 PyObject *packing_use(KeyTable *self, Entry *entry);

@@ -29,6 +29,7 @@ typedef struct {
     PyTypeObject *type; /* NULL if the table packs nothing */
     uint32_t *ring;     /* the `hash_bits` of their keys, or NULL before the first use */
     int oldest;         /* an index in `ring` */
+    PyObject *scratch;  /* the object that reads of packed values share, or NULL */
 } RecentValues;
 
 typedef struct {

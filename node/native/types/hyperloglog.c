@@ -107,21 +107,99 @@ hll_find_run(PyObject *Py_UNUSED(module), PyObject *const *args, Py_ssize_t narg
     return PyLong_FromLong(-1);
 }
 
+/* Read bytes or a bytearray. On failure, return 0 with an exception set. */
+static int
+hll_read_string(PyObject *value, const unsigned char **data, Py_ssize_t *size)
+{
+    if (!PyBytes_Check(value) && !PyByteArray_Check(value)) {
+        PyErr_SetString(PyExc_TypeError, "a HyperLogLog is bytes or a bytearray");
+        return 0;
+    }
+    *data = PyBytes_Check(value) ? py_bytes_data(value)
+                                 : (const unsigned char *)PyByteArray_AS_STRING(value);
+    *size = Py_SIZE(value);
+    return 1;
+}
+
+/* Record a run of equal registers: raise them in `registers`, or else count them in `counts`. */
+static inline void
+hll_record_run(unsigned char *registers, int *counts, int first, int span, int value)
+{
+    if (registers == NULL)
+        counts[value] += span;
+    else
+        for (int at = first; value && at < first + span; at++)
+            registers[at] = registers[at] < value ? value : registers[at];
+}
+
+/* Record all registers of a HyperLogLog. Return 0 if it is corrupt. */
+static inline int
+hll_record(const unsigned char *data, Py_ssize_t size, unsigned char *registers, int *counts)
+{
+    int first = 0;
+    if (size == HLL_DENSE_BYTES && data[4] == 0) {
+        for (data += HLL_HEADER_BYTES; first < HLL_REGISTERS; data += 3)
+            for (int shift = 0; shift < 24; shift += 6) {
+                int word = data[0] | data[1] << 8 | data[2] << 16;
+                hll_record_run(registers, counts, first++, 1, word >> shift & 63);
+            }
+        return 1;
+    }
+    for (Py_ssize_t at = HLL_HEADER_BYTES; at < size; at++) {
+        int code = data[at], span = (code & (code & 0x80 ? 3 : 0x3f)) + 1;
+        if (code >> 6 == 1) {
+            if (++at == size)
+                return 0;
+            span = ((code & 0x3f) << 8 | data[at]) + 1;
+        }
+        if (first + span > HLL_REGISTERS)
+            return 0;
+        hll_record_run(registers, counts, first, span, code & 0x80 ? (code >> 2 & 31) + 1 : 0);
+        first += span;
+    }
+    return first == HLL_REGISTERS;
+}
+
+PyObject *
+hll_merge_registers(PyObject *Py_UNUSED(module), PyObject *const *args, Py_ssize_t nargs)
+{
+    const unsigned char *data;
+    Py_ssize_t size;
+    if (nargs != 2 || !PyByteArray_Check(args[0]) || Py_SIZE(args[0]) != HLL_REGISTERS)
+        return PyErr_Format(PyExc_TypeError, "merge_registers takes a bytearray of registers");
+    if (!hll_read_string(args[1], &data, &size))
+        return NULL;
+    unsigned char *registers = (unsigned char *)PyByteArray_AS_STRING(args[0]);
+    return PyBool_FromLong(hll_record(data, size, registers, NULL));
+}
+
+PyObject *
+hll_count_registers(PyObject *Py_UNUSED(module), PyObject *const *args, Py_ssize_t nargs)
+{
+    const unsigned char *data;
+    Py_ssize_t size;
+    if (!py_check_nargs(nargs, 2) || !hll_read_string(args[0], &data, &size))
+        return NULL;
+    int counts[64] = {0};
+    if (args[1] == Py_True) {
+        for (Py_ssize_t at = 0; at < size && at < HLL_REGISTERS; at++)
+            counts[data[at] & 63]++;
+    } else if (!hll_record(data, size, NULL, counts)) {
+        Py_RETURN_NONE;
+    }
+    PyObject *found = PyList_New(64);
+    for (int value = 0; found != NULL && value < 64; value++)
+        py_list_fill(&found, value, PyLong_FromLong(counts[value]));
+    return found;
+}
+
 PyObject *
 hll_read_estimate(PyObject *Py_UNUSED(module), PyObject *value)
 {
     const unsigned char *data;
     Py_ssize_t size;
-    if (PyBytes_Check(value)) {
-        data = py_bytes_data(value);
-        size = PyBytes_GET_SIZE(value);
-    } else if (PyByteArray_Check(value)) {
-        data = (const unsigned char *)PyByteArray_AS_STRING(value);
-        size = PyByteArray_GET_SIZE(value);
-    } else {
-        PyErr_SetString(PyExc_TypeError, "a HyperLogLog is bytes or a bytearray");
+    if (!hll_read_string(value, &data, &size))
         return NULL;
-    }
     if (size < HLL_HEADER_BYTES || memcmp(data, "HYLL", 4) || data[4] > 1
         || (data[4] == 0 && size != HLL_DENSE_BYTES))
         return PyLong_FromLong(-2);

@@ -23,6 +23,13 @@ PyObject *hll_add_dense(PyObject *module, PyObject *const *args, Py_ssize_t narg
 /* find_run(value, index): find the sparse run that holds a register. */
 PyObject *hll_find_run(PyObject *module, PyObject *const *args, Py_ssize_t nargs);
 
+/* merge_registers(registers, value): raise registers to those of a HyperLogLog. Return False if
+   that is corrupt. */
+PyObject *hll_merge_registers(PyObject *module, PyObject *const *args, Py_ssize_t nargs);
+
+/* count_registers(value, is_raw): return how many registers have each value, or None. */
+PyObject *hll_count_registers(PyObject *module, PyObject *const *args, Py_ssize_t nargs);
+
 /* read_estimate(value): return the cached estimate, -1 if it is stale, or -2 if the value is not a
    HyperLogLog. */
 PyObject *hll_read_estimate(PyObject *module, PyObject *value);

@@ -73,7 +73,7 @@ def exists(ctx: Session, argv: list[bytes]) -> Reply:
     db = ctx.db
     found = 0
     for name in argv[1:]:
-        if find_untouched(db, name) is not None:
+        if db.exists(name):
             found += 1
     return found
 
@@ -356,7 +356,9 @@ def choose_keys(db: Database, found: list[bytes], options: ScanOptions) -> list[
         found = list(filter(options.match, found))
     kind = options.kind
     if kind is None:
-        return [name for name in found if db.peek(name) is not None] if db.volatile else found
+        if not db.volatile:
+            return found
+        return [name for name in found if not db.is_expired(name) or db.peek(name) is not None]
     types = db.keyspace.types
     type_name = kind.decode("latin-1")
     chosen: list[bytes] = []

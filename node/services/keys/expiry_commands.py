@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.node.engine.arguments import cut_at_nul, find_untouched, integer
+from sentrio.node.engine.arguments import cut_at_nul, integer
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.options import expiry_error
@@ -52,7 +52,7 @@ def _expire(ctx: Session, argv: list[bytes], base: int, scale: int) -> Reply:
     deadline += base
     name = argv[1]
     db = ctx.db
-    if db.find_for_write(name) is None:
+    if not db.touch(name):
         return 0
     if flags:
         current = db.deadline(name)
@@ -149,7 +149,7 @@ def expire_at_milliseconds(ctx: Session, argv: list[bytes]) -> Reply:
 def persist(ctx: Session, argv: list[bytes]) -> Reply:
     name = argv[1]
     db = ctx.db
-    if db.find_for_write(name) is None or not db.persist(name):
+    if not db.touch(name) or not db.persist(name):
         return 0
     db.changed(name, None, EVENT_GENERIC, b"persist")
     return 1
@@ -158,7 +158,7 @@ def persist(ctx: Session, argv: list[bytes]) -> Reply:
 def _deadline(ctx: Session, name: bytes) -> int:
     """Return the key's expiry in Unix milliseconds; -1 if it has none, -2 if it is missing."""
     db = ctx.db
-    if find_untouched(db, name) is None:
+    if not db.exists(name):
         return -2
     deadline = db.deadline(name)
     return -1 if deadline is None else deadline

@@ -133,7 +133,7 @@ def _parse_weight(text: bytes) -> float:
     return number
 
 
-def _in_order(db: Database, elements: Sequence[bytes], options: SortOptions) -> list[bytes]:
+def _in_order(db: Database, elements: list[bytes], options: SortOptions) -> list[bytes]:
     """Return the elements, sorted according to the options."""
     by = options.by
     descending = options.descending
@@ -146,17 +146,28 @@ def _in_order(db: Database, elements: Sequence[bytes], options: SortOptions) -> 
             # Elements whose BY key is missing are first.
             texts[element] = (text is not None, text or b"")
         return sorted(elements, key=texts.__getitem__, reverse=descending)
-    weights: list[float]
-    if by is None:
-        weights = list(map(_parse_weight, elements))
-    else:
-        weights = []
-        for element in elements:
-            text = by.follow(db, element)
-            weights.append(0.0 if text is None else _parse_weight(text))
-    return [
-        element for _, element in sorted(zip(weights, elements, strict=True), reverse=descending)
-    ]
+    weights: list[float] = []
+    for element in elements:
+        text = element if by is None else by.follow(db, element)
+        weights.append(0.0 if text is None else _parse_weight(text))
+    found = _sort_by_weight(elements, weights)
+    if descending:
+        found.reverse()
+    return found
+
+
+def _sort_by_weight(elements: list[bytes], weights: list[float]) -> list[bytes]:
+    """Return the elements in the order of their weights, and those of equal weight in their own."""
+    # Python compares floats several times as fast as pairs, so ties are ordered afterwards.
+    order = sorted(range(len(elements)), key=weights.__getitem__)
+    found = [elements[at] for at in order]
+    start = 0
+    for at in range(1, len(order) + 1):
+        if at == len(order) or weights[order[at]] != weights[order[start]]:
+            if at - start > 1:
+                found[start:at] = sorted(found[start:at])
+            start = at
+    return found
 
 
 def _offload_if_slow(ctx: Session, value: Collection, chosen: int, options: SortOptions) -> None:
@@ -203,7 +214,6 @@ def _select(ctx: Session, name: bytes, options: SortOptions) -> list[bytes]:
         if options.descending:
             chosen.reverse()
         return chosen
-    elements: Sequence[bytes]
     if type(value) is List:
         elements = value.range(0, size)
     elif type(value) is Set:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.arguments import SYNTAX_ERROR, find_untouched, help_reply, integer
+from sentrio.node.engine.arguments import SYNTAX_ERROR, help_reply, integer
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.cursor import ArgumentCursor
@@ -95,9 +95,9 @@ class MemoryCommands(Component):
             if integer(args.take()) < 0:
                 raise ReplyError(SYNTAX_ERROR)
         name = argv[2]
-        value = find_untouched(ctx.db, name)
-        if value is None:
+        if not ctx.db.exists(name):
             return None
+        value = ctx.db.stored(name)
         if isinstance(value, Packable):
             value.measure()
         entry = ctx.db.table.get_entry(name)

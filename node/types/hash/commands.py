@@ -26,8 +26,8 @@ from sentrio.node.engine.offloading import (
 from sentrio.node.engine.options import parse_random_pairs, scan_cursor, scan_options, scan_reply
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_HASH, EXPIRED_KEYS_VISIBLE, Database
-from sentrio.node.protocol.long_double import INFINITE, add, format_long_double, parse_long_double
-from sentrio.node.protocol.number import MAX_INTEGER, MIN_INTEGER, parse_integer
+from sentrio.node.protocol.long_double import INFINITE, add_long_double, parse_long_double
+from sentrio.node.protocol.number import MAX_INTEGER, MIN_INTEGER, is_decimal, parse_integer
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
 from sentrio.node.structures.fields import ALL_BUCKETS
 from sentrio.node.types.hash.expiry import delete_expired
@@ -245,22 +245,20 @@ def hincrbyfloat(ctx: Session, argv: list[bytes]) -> Reply:
     db = ctx.db
     name = argv[1]
     field = argv[2]
-    number = parse_long_double(argv[3])
-    if number is None:
-        raise ReplyError(NOT_A_FLOAT)
-    if number[1] == INFINITE:
-        raise ReplyError(b"ERR value is NaN or Infinity")
+    if not is_decimal(argv[3]):
+        number = parse_long_double(argv[3])
+        if number is None:
+            raise ReplyError(NOT_A_FLOAT)
+        if number[1] == INFINITE:
+            raise ReplyError(b"ERR value is NaN or Infinity")
     value = _find_for_field_write(db, name, field)
     text = None if value is None else value.fields.get(field)
-    if text is not None:
-        old = parse_long_double(text)
-        if old is None:
-            raise ReplyError(b"ERR hash value is not a float")
-        try:
-            number = add(old, number)
-        except OverflowError:
-            raise ReplyError(b"ERR increment would produce NaN or Infinity") from None
-    result = format_long_double(number)
+    try:
+        result = add_long_double(b"0" if text is None else text, argv[3])
+    except ValueError:
+        raise ReplyError(b"ERR hash value is not a float") from None
+    except OverflowError:
+        raise ReplyError(b"ERR increment would produce NaN or Infinity") from None
     _set_field(db, name, value, field, result, b"hincrbyfloat")
     # Propagate the result, not the increment: another machine may round differently.
     if value is None or value.deadline(field) is None:
@@ -316,7 +314,7 @@ def hdel(ctx: Session, argv: list[bytes]) -> Reply:
     syntax="key field",
 )
 def hget(ctx: Session, argv: list[bytes]) -> Reply:
-    value = ctx.db.find(argv[1])
+    value = ctx.db.view(argv[1])
     if value is None:
         return None
     if type(value) is not Hash:
@@ -342,7 +340,8 @@ def hmget(ctx: Session, argv: list[bytes]) -> Reply:
         return [None] * (len(argv) - 2)
     if value.deadlines is not None:
         value = expire_fields_if_needed(ctx.db, argv[1], value, argv[2:])
-    return list(map(value.fields.get, argv[2:]))
+    fields = value.fields
+    return [fields.get(argv[at]) for at in range(2, len(argv))]
 
 
 @GROUP.command(
@@ -357,7 +356,7 @@ def hmget(ctx: Session, argv: list[bytes]) -> Reply:
     tips=["nondeterministic_output_order"],
 )
 def hgetall(ctx: Session, argv: list[bytes]) -> Reply:
-    value = ctx.db.find(argv[1])
+    value = ctx.db.view(argv[1])
     if value is None:
         return Map([])
     if type(value) is not Hash:
@@ -488,6 +487,9 @@ def hscan(ctx: Session, argv: list[bytes]) -> Reply:
         return scan_reply(0, [])
     options = scan_options(argv, 3, flag=b"novalues")
     offload_elements(ctx, value, min(options.count, len(value.fields)), LOOKUP_NS)
+    if value.compact and value.deadlines is None:
+        if options.match is None and not options.names_only:
+            return scan_reply(0, [*value.fields.entries(ALL_BUCKETS)])
     next_cursor, fields = value.scan(cursor, options.count)
     if (
         value.min_deadline <= ctx.now

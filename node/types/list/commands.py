@@ -252,7 +252,7 @@ def lindex(ctx: Session, argv: list[bytes]) -> Reply:
 def lrange(ctx: Session, argv: list[bytes]) -> Reply:
     start = integer(argv[2])
     stop = integer(argv[3])
-    value = ctx.db.find(argv[1])
+    value = ctx.db.view(argv[1])
     if value is None:
         return []
     if type(value) is not List:

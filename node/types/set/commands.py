@@ -188,7 +188,7 @@ def scard(ctx: Session, argv: list[bytes]) -> Reply:
     syntax="key member",
 )
 def sismember(ctx: Session, argv: list[bytes]) -> Reply:
-    value = ctx.db.find(argv[1])
+    value = ctx.db.view(argv[1])
     if type(value) is Set:
         return 1 if argv[2] in value.elements else 0
     if value is not None:
@@ -364,7 +364,13 @@ def srandmember(ctx: Session, argv: list[bytes]) -> Reply:
 
 def _find_all(ctx: Session, names: Sequence[bytes]) -> list[Set | None]:
     db = ctx.db
-    return [find_typed(db, name, Set) for name in names]
+    found: list[Set | None] = []
+    for name in names:
+        value = db.find(name)  # no view, since the result may be made by copying it
+        if value is not None and type(value) is not Set:
+            raise ReplyError(WRONG_TYPE)
+        found.append(value)
+    return found
 
 
 def _offload_if_slow(ctx: Session, walked: Sequence[Set | None], lookups: int) -> None:

@@ -113,8 +113,10 @@ class BitFieldOperation:
         """Return the field's value. Bits past the end of the string read as zeros."""
         first = self.offset >> 3
         last = self.offset + self.bits - 1 >> 3
-        chunk = source[first : last + 1]
-        word = int.from_bytes(chunk, "big") << 8 * (last + 1 - first - len(chunk))
+        size = len(source)
+        word = 0
+        for at in range(first, last + 1):
+            word = word << 8 | (source[at] if at < size else 0)
         word = word >> 7 - (self.offset + self.bits - 1 & 7) & (1 << self.bits) - 1
         if self.signed and word >> self.bits - 1:
             word -= 1 << self.bits
@@ -125,10 +127,12 @@ class BitFieldOperation:
         first = self.offset >> 3
         last = self.offset + self.bits - 1 >> 3
         shift = 7 - (self.offset + self.bits - 1 & 7)
-        mask = (1 << self.bits) - 1
-        word = int.from_bytes(target[first : last + 1], "big")
-        word = word & ~(mask << shift) | (number & mask) << shift
-        target[first : last + 1] = word.to_bytes(last + 1 - first, "big")
+        mask = (1 << self.bits) - 1 << shift
+        word = number << shift & mask
+        for at in range(last, first - 1, -1):
+            target[at] = target[at] & ~mask & 255 | word & 255
+            mask >>= 8
+            word >>= 8
 
     def combine(self, old: int, value: int) -> int:
         """Return the result of SET or INCRBY, which may not fit."""
@@ -167,7 +171,7 @@ def _parse_offset(ctx: Session, word: bytes, bits: int) -> int:
         raise ReplyError(BAD_OFFSET)
     if in_fields:
         offset *= bits
-    limit = ctx.engine.config.integer("proto-max-bulk-len")
+    limit = ctx.db.keyspace.limits.proto_max_bulk_len
     if offset < 0 or (not ctx.is_replaying and offset + bits - 1 >> 3 >= limit):
         raise ReplyError(BAD_OFFSET)
     return offset
@@ -200,11 +204,13 @@ def _execute(ctx: Session, argv: list[bytes], read_only: bool) -> Reply:
     fields = _parse_operations(ctx, argv, read_only)
     name = argv[1]
     db = ctx.db
-    written = [field for field in fields if field.value is not None]
-    if not written:
+    length = 0  # up to the last field that is written
+    for field in fields:
+        if field.value is not None:
+            length = max(length, (field.offset + field.bits - 1 >> 3) + 1)
+    if not length:
         source = find_string(db, name) or b""
         return [field.read(source) for field in fields]
-    length = max([field.offset + field.bits - 1 >> 3 for field in written]) + 1
     value = find_string_for_write(db, name)
     if value is None:
         target = bytearray(length)

@@ -38,7 +38,7 @@ _MISMATCH_PATTERNS: Final = (re.compile(rb"[^\x00]", re.DOTALL), re.compile(rb"[
 def _bit_offset(ctx: Session, argument: bytes) -> int:
     offset = integer(argument, BAD_OFFSET)
     if offset < 0 or (
-        not ctx.is_replaying and offset >> 3 >= ctx.engine.config.integer("proto-max-bulk-len")
+        not ctx.is_replaying and offset >> 3 >= ctx.db.keyspace.limits.proto_max_bulk_len
     ):
         raise ReplyError(BAD_OFFSET)
     return offset

@@ -130,6 +130,42 @@ def _find_run(value: bytearray, index: int) -> int:
     return -1
 
 
+def _read_registers(value: bytes | bytearray) -> bytearray | None:
+    """Return one byte for each register of a HyperLogLog, or None if it is corrupt."""
+    registers = bytearray()
+    if len(value) == 12304 and value[4] == 0:
+        for at in range(16, 12304, 3):
+            word = value[at] | value[at + 1] << 8 | value[at + 2] << 16
+            registers += bytes((word & 63, word >> 6 & 63, word >> 12 & 63, word >> 18))
+        return registers
+    at = 16
+    while at < len(value) and len(registers) <= 16384:
+        code = value[at]
+        if code & 0x80:
+            registers += bytes(((code >> 2 & 31) + 1,)) * ((code & 3) + 1)
+        elif code & 0x40:
+            at += 1
+            if at == len(value):
+                return None
+            registers += bytes(((code & 0x3F) << 8 | value[at]) + 1)
+        else:
+            registers += bytes(code + 1)
+        at += 1
+    return registers if len(registers) == 16384 else None
+
+
+def _merge_registers(registers: bytearray, value: bytes | bytearray) -> bool:
+    other = _read_registers(value)
+    if other is not None:
+        registers[:] = bytearray(map(max, registers, other))
+    return other is not None
+
+
+def _count_registers(value: bytes | bytearray, is_raw: bool) -> list[int] | None:
+    registers = value if is_raw else _read_registers(value)
+    return None if registers is None else [registers.count(each) for each in range(64)]
+
+
 def _read_estimate(value: bytes | bytearray) -> int:
     is_valid = (
         len(value) >= 16
@@ -150,6 +186,8 @@ PYTHON_FALLBACKS: Final[tuple[Callable[..., object], ...]] = (
     _add_dense,
     _find_run,
     _read_estimate,
+    _merge_registers,
+    _count_registers,
 )
 
 # count_bits(value, start, stop): return the number of set bits in the bytes from `start` to before
@@ -169,6 +207,12 @@ find_run: Callable[[bytearray, int], int] = _find_run
 # read_estimate(value): return a HyperLogLog's cached cardinality, -1 if the cache is stale, or -2
 # if the header or the size is invalid.
 read_estimate: Callable[[bytes | bytearray], int] = _read_estimate
+# merge_registers(registers, value): raise registers of one byte each to those of a HyperLogLog.
+# Return False if that is corrupt. Some registers may have changed then.
+merge_registers: Callable[[bytearray, bytes | bytearray], bool] = _merge_registers
+# count_registers(value, is_raw): return how many registers have each value from 0 to 63, or None if
+# the HyperLogLog is corrupt. With `is_raw`, the value has one byte for each register instead.
+count_registers: Callable[[bytes | bytearray, bool], list[int] | None] = _count_registers
 
 if USE_C:
     from sentrio.node.native import bits
@@ -179,3 +223,5 @@ if USE_C:
     add_dense = bits.add_dense
     find_run = bits.find_run
     read_estimate = bits.read_estimate
+    merge_registers = bits.merge_registers
+    count_registers = bits.count_registers

@@ -73,7 +73,7 @@ def check_length(ctx: Session, length: int) -> None:
     if (
         length > MIN_BULK_LIMIT_BYTES
         and not ctx.is_replaying
-        and length > ctx.engine.config.integer("proto-max-bulk-len")
+        and length > ctx.db.keyspace.limits.proto_max_bulk_len
     ):
         raise ReplyError(TOO_LONG)
 
@@ -784,7 +784,7 @@ def lcs_command(ctx: Session, argv: list[bytes]) -> Reply:
     if with_indexes and only_length:
         raise ReplyError(b"ERR If you want both the length and indexes, please just use IDX.")
     # The size of the table that Redis would fill. The same limit bounds the work here.
-    if (len(a) + 1) * (len(b) + 1) * 4 > ctx.engine.config.integer("proto-max-bulk-len"):
+    if (len(a) + 1) * (len(b) + 1) * 4 > ctx.db.keyspace.limits.proto_max_bulk_len:
         raise ReplyError(
             b"ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len"
         )

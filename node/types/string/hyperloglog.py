@@ -18,7 +18,7 @@ sketches" (2017).
 >>> editor = HllEditor(EMPTY, sparse_limit=3000)
 >>> [editor.update_register(*locate(element)) for element in (b"a", b"b", b"a")]
 [True, True, False]
->>> estimate(read_registers(editor.value))
+>>> estimate_string(editor.value)
 2
 """
 
@@ -27,7 +27,12 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from sentrio.node.types.string.bitwise import find_run, locate_element
+from sentrio.node.types.string.bitwise import (
+    count_registers,
+    find_run,
+    locate_element,
+    merge_registers,
+)
 
 MAGIC: Final = b"HYLL"
 DENSE: Final = 0
@@ -57,50 +62,30 @@ def is_dense(value: bytes | bytearray) -> bool:
     return len(value) == DENSE_BYTES and value.startswith(MAGIC) and value[4] == DENSE
 
 
-def read_registers(value: bytes | bytearray) -> bytearray:
-    """Return one byte for each register. Raises CorruptHllError."""
-    if value[4] == DENSE:
-        registers = bytearray(REGISTERS)
-        # Three bytes hold four registers.
-        first = value[HEADER_BYTES::3]
-        second = value[HEADER_BYTES + 1 :: 3]
-        third = value[HEADER_BYTES + 2 :: 3]
-        for at in range(REGISTERS // 4):
-            word = first[at] | second[at] << 8 | third[at] << 16
-            index = at * 4
-            registers[index] = word & 63
-            registers[index + 1] = word >> 6 & 63
-            registers[index + 2] = word >> 12 & 63
-            registers[index + 3] = word >> 18
-        return registers
-    registers = bytearray()
-    at = HEADER_BYTES
-    while at < len(value):
-        code = value[at]
-        if code & 0x80:
-            registers += bytes((_value_of(code),)) * ((code & 3) + 1)
-        elif code & 0x40:
-            if at + 1 == len(value):
-                raise CorruptHllError
-            at += 1
-            registers += bytes(((code & 0x3F) << 8 | value[at]) + 1)
-        else:
-            registers += bytes(code + 1)
-        at += 1
-        if len(registers) > REGISTERS:
-            raise CorruptHllError
-    if len(registers) != REGISTERS:
+def merge(registers: bytearray, value: bytes | bytearray) -> None:
+    """Raise registers of one byte each to those of a HyperLogLog. Raises CorruptHllError."""
+    if not merge_registers(registers, value):
         raise CorruptHllError
-    return registers
 
 
 def estimate(registers: bytearray) -> int:
-    """Return the estimated cardinality."""
+    """Return the estimated cardinality of registers of one byte each."""
+    return _estimate(count_registers(registers, True))
+
+
+def estimate_string(value: bytes | bytearray) -> int:
+    """Return the estimated cardinality of a HyperLogLog. Raises CorruptHllError."""
+    return _estimate(count_registers(value, False))
+
+
+def _estimate(counts: list[int] | None) -> int:
+    if counts is None:
+        raise CorruptHllError
     total = float(REGISTERS)
-    sum_ = total * _tau((total - registers.count(REGISTER_BITS + 1)) / total)
+    sum_ = total * _tau((total - counts[REGISTER_BITS + 1]) / total)
     for value in range(REGISTER_BITS, 0, -1):
-        sum_ = (sum_ + registers.count(value)) * 0.5
-    sum_ += total * _sigma(registers.count(0) / total)
+        sum_ = (sum_ + counts[value]) * 0.5
+    sum_ += total * _sigma(counts[0] / total)
     return int(ALPHA * total * total / sum_ + 0.5)
 
 
@@ -166,7 +151,8 @@ class HllEditor:
         """Change to the dense form. Raises CorruptHllError."""
         if self.value[4] == DENSE:
             return
-        registers = read_registers(self.value)
+        registers = bytearray(REGISTERS)
+        merge(registers, self.value)
         dense = bytearray(DENSE_BYTES)
         dense[:HEADER_BYTES] = self.value[:HEADER_BYTES]
         dense[4] = DENSE

@@ -18,9 +18,10 @@ from sentrio.node.types.string.hyperloglog import (
     CorruptHllError,
     HllEditor,
     estimate,
+    estimate_string,
     is_dense,
     locate,
-    read_registers,
+    merge,
 )
 from sentrio.node.types.string.value import find_string, find_string_for_write
 
@@ -38,15 +39,15 @@ def _check(value: bytes | bytearray | None) -> bytes | bytearray | None:
     return value
 
 
-def _registers(value: bytes | bytearray) -> bytearray:
+def _merge(registers: bytearray, value: bytes | bytearray) -> None:
     try:
-        return read_registers(value)
+        merge(registers, value)
     except CorruptHllError:
         raise ReplyError(CORRUPT) from None
 
 
 def _edit(ctx: Session, value: bytes | bytearray | None) -> HllEditor:
-    limit = ctx.engine.config.integer("hll-sparse-max-bytes")
+    limit = ctx.db.keyspace.limits.hll_sparse_max_bytes
     return HllEditor(EMPTY if value is None else value, limit)
 
 
@@ -133,7 +134,7 @@ def pfcount(ctx: Session, argv: list[bytes]) -> Reply:
         for name in argv[1:]:
             value = _check(find_string(db, name))
             if value is not None:
-                registers = _merge_registers(registers, _registers(value))
+                _merge(registers, value)
         return estimate(registers)
     name = argv[1]
     value = find_string(db, name)
@@ -143,7 +144,10 @@ def pfcount(ctx: Session, argv: list[bytes]) -> Reply:
     if found == INVALID:
         raise ReplyError(NOT_VALID)
     if found < 0:
-        found = estimate(_registers(value))
+        try:
+            found = estimate_string(value)
+        except CorruptHllError:
+            raise ReplyError(CORRUPT) from None
         if ctx.engine.keyspace.expiry_inhibitors & REPLICA_ROLE and not ctx.is_replaying:
             return found  # a replica's bytes must match its master's
         target = bytearray(value)
@@ -152,11 +156,6 @@ def pfcount(ctx: Session, argv: list[bytes]) -> Reply:
         # Propagate the command, so that replicas cache the estimate too.
         db.changed(name, None, 0, b"")
     return found
-
-
-def _merge_registers(one: bytearray, other: bytearray) -> bytearray:
-    """Return the higher value of each register."""
-    return bytearray(map(max, one, other))
 
 
 @GROUP.command(
@@ -177,7 +176,7 @@ def pfmerge(ctx: Session, argv: list[bytes]) -> Reply:
         value = _check(find_string(db, name))
         if value is not None:
             is_dense = is_dense or value[4] == DENSE
-            registers = _merge_registers(registers, _registers(value))
+            _merge(registers, value)
     name = argv[1]
     old = _check(find_string_for_write(db, name))
     editor = _edit(ctx, old)
@@ -230,7 +229,11 @@ def pfdebug(ctx: Session, argv: list[bytes]) -> Reply:
         # Propagate the conversion, but do not trigger WATCH: the content is unchanged.
         db.keyspace.dirty += 1
         db.keyspace.pending = True
-    return int(not was_dense) if name == b"todense" else list(read_registers(editor.value))
+    if name == b"todense":
+        return int(not was_dense)
+    registers = bytearray(REGISTERS)
+    _merge(registers, editor.value)
+    return list(registers)
 
 
 def _describe_runs(value: bytes | bytearray) -> bytes:
@@ -266,7 +269,7 @@ def pfselftest(ctx: Session, argv: list[bytes]) -> Reply:
     for number in range(1, 10_001):
         editor.update_register(*locate(b"%d" % number))
         if number in (10, 100, 1000, 10_000):
-            found = estimate(read_registers(editor.value))
+            found = estimate_string(editor.value)
             if abs(found - number) > max(1, number * expected_error * 6):
                 raise ReplyError(b"ERR TESTFAILED Too big error. card:%d" % number)
     return OK

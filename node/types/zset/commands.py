@@ -6,7 +6,7 @@ code serves ZRANGE and its older variants, ZRANGESTORE, ZREMRANGEBY* and ZCOUNT.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Final
 
 from sentrio.node.engine.arguments import (
@@ -52,11 +52,15 @@ BAD_SCORE_RANGE: Final = b"ERR min or max is not a float"
 BAD_LEX_RANGE: Final = b"ERR min or max not valid string range item"
 
 
-def reply_entries(entries: Sequence[Entry], protocol: int) -> Reply:
+def reply_entries(entries: list[Entry], protocol: int) -> Reply:
     """Return the reply for members with scores: alternating in RESP2, as pairs in RESP3."""
-    if protocol == 2:
-        return [part for score, member in entries for part in (member, format_double(score))]
-    return [[member, score] for score, member in entries]
+    if protocol == 3:
+        return [[member, score] for score, member in entries]
+    parts: list[bytes] = []
+    for score, member in entries:
+        parts.append(member)
+        parts.append(format_double(score))
+    return parts
 
 
 def reply_members(value: SortedSet, start: int, stop: int, reverse: bool = False) -> Reply:
@@ -307,7 +311,7 @@ def zcard(ctx: Session, argv: list[bytes]) -> Reply:
     syntax="key member",
 )
 def zscore(ctx: Session, argv: list[bytes]) -> Reply:
-    value = ctx.db.find(argv[1])
+    value = ctx.db.view(argv[1])
     if type(value) is SortedSet:
         return value.scores.get(argv[2])
     if value is not None:
@@ -558,11 +562,6 @@ class RangeSpec:
                 stop = start + self.count
         return start, stop
 
-    def find_entries(self, value: SortedSet) -> list[Entry]:
-        """Return the selected entries in the requested order."""
-        start, stop = self.find_limited_span(value)
-        return value.range(start, stop, self.reverse)
-
 
 def parse_lex_bound(text: bytes) -> tuple[int, LexBound]:
     """Parse a BYLEX bound into (-1, None) for ``-``, (1, None) for ``+``, or else (0, bound)."""
@@ -671,7 +670,7 @@ def zrange(ctx: Session, argv: list[bytes]) -> Reply:
     # A fast path for the most common form.
     first = integer(argv[2])
     last = integer(argv[3])
-    value = ctx.db.find(argv[1])
+    value = ctx.db.view(argv[1])
     if type(value) is not SortedSet:
         if value is not None:
             raise ReplyError(WRONG_TYPE)
@@ -787,10 +786,9 @@ def zrangestore(ctx: Session, argv: list[bytes]) -> Reply:
     spec = _parse_options(argv, 5, None, None, True)
     can_match = spec.parse_bounds(argv[3], argv[4])
     value = find_typed(ctx.db, argv[2], SortedSet)
-    entries: list[Entry] = []
+    scores: dict[bytes, float] = {}
     if value is not None and can_match:
-        entries = spec.find_entries(value)
-    scores = {member: score for score, member in entries}
+        scores = value.range_scores(*spec.find_limited_span(value))
     return store_scores(ctx, argv[1], scores, b"zrangestore")
 
 
@@ -801,7 +799,7 @@ def store_scores(ctx: Session, name: bytes, scores: dict[bytes, float], event: b
     """
     db = ctx.db
     if scores:
-        db.put(name, SortedSet.from_items(db.keyspace.limits, scores.items()))
+        db.put(name, SortedSet.from_scores(db.keyspace.limits, scores))
         db.changed(name, None, EVENT_ZSET, event)
     elif db.delete(name):
         db.changed(name, None, EVENT_GENERIC, b"del")

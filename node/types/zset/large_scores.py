@@ -5,6 +5,7 @@ It has the same interface as :mod:`.small_scores`, which documents the methods.
 
 from __future__ import annotations
 
+from array import array
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
@@ -21,6 +22,11 @@ BASE_BYTES: Final = 32 + ranking.EMPTY_BYTES + score_map.EMPTY_BYTES
 # ZADD's hot methods, looked up once: a lookup by name would add about 50% to each call.
 _get: Final = type(make_score_map()).get
 _put: Final = type(make_ranking()).put
+
+
+def zip_scores(members: list[bytes], packed_scores: bytes) -> dict[bytes, float]:
+    """Return scores by member, without a tuple for each pair."""
+    return dict(zip(members, array("d", packed_scores), strict=True))
 
 
 class LargeScores:
@@ -70,7 +76,7 @@ class LargeScores:
         return ((member, score) for score, member in iterate_entries(self.ranking))
 
     def as_dict(self) -> dict[bytes, float]:
-        return dict(self.items())
+        return zip_scores(self.members(0, len(self)), self.packed_scores(0, len(self)))
 
     # Changes.
 

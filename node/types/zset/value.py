@@ -15,7 +15,7 @@ from mypy_extensions import i64, mypyc_attr
 from sentrio.node.structures.collection import Limits, Packable
 from sentrio.node.structures.sampling import random_name, random_names, sample_names
 from sentrio.node.structures.table import scan_buckets, scan_keys
-from sentrio.node.types.zset.large_scores import LargeScores
+from sentrio.node.types.zset.large_scores import LargeScores, zip_scores
 from sentrio.node.types.zset.lex_range import LexBound, LexRange
 from sentrio.node.types.zset.ranking import FULL, UPDATED, Entry, iterate_entries
 from sentrio.node.types.zset.small_scores import EMPTY_BYTES, make_scores
@@ -260,6 +260,14 @@ class SortedSet(Packable):
             members.reverse()
         return members
 
+    def range_scores(self, start: int, stop: int) -> dict[bytes, float]:
+        """Return the scores of the entries that `range` returns, by member."""
+        start = max(start, 0)
+        stop = min(stop, len(self.scores))
+        if start >= stop:
+            return {}
+        return zip_scores(self.scores.members(start, stop), self.scores.packed_scores(start, stop))
+
     def encode_members(self, start: int, stop: int, reverse: bool = False) -> bytes | None:
         """Return the result of `range_members` as a RESP array, or None if that is no faster."""
         scores = self.scores
@@ -322,17 +330,10 @@ class SortedSet(Packable):
     # Whole-value operations.
 
     @staticmethod
-    def from_items(limits: Limits, items: Iterable[tuple[bytes, float]]) -> SortedSet:
-        """Make a sorted set from distinct members, faster than by adding them one by one.
+    def from_scores(limits: Limits, scores: dict[bytes, float]) -> SortedSet:
+        """Make a sorted set from a dict of scores by member, faster than by adding them.
 
         Its encoding is the one that Redis gives to the result of a set operation.
-        """
-        return SortedSet.from_scores(limits, dict(items))
-
-    @staticmethod
-    def from_scores(limits: Limits, scores: dict[bytes, float]) -> SortedSet:
-        """Make a sorted set from a dict of scores by member, like `from_items`.
-
         Takes ownership of the dict. Fastest if the members are already in order.
         """
         result = SortedSet(limits, expected=len(scores))

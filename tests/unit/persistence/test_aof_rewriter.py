@@ -72,7 +72,7 @@ def test_any_data(
             mapping.set(element, element * 2)
         database.put(b"hash", mapping)
         pairs = list(zip(elements, scores, strict=False))
-        database.put(b"zset", SortedSet.from_items(LIMITS, pairs))
+        database.put(b"zset", SortedSet.from_scores(LIMITS, dict(pairs)))
         if deadline is not None:
             database.set_deadline(b"list", deadline)
         octets, steps = commands(one.keyspace)

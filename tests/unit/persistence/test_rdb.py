@@ -127,7 +127,7 @@ def test_large_values_come_in_chunks() -> None:
     large += [(b"list", elements), (b"hash", pairs)]
     large.append((b"set", Set.from_members(limits, members)))
     scores = {member: number / 7 for number, member in enumerate(members)}
-    large.append((b"zset", SortedSet.from_items(limits, scores.items())))
+    large.append((b"zset", SortedSet.from_scores(limits, dict(scores.items()))))
     data = write(large, compress=False)
     for step in (1000, 4096, 1 << 20):
         for record, (key, value) in zip(read(data, step, limits), large, strict=True):

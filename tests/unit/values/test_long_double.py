@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import platform
 from decimal import Decimal
 from fractions import Fraction
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from sentrio.node.protocol.long_double import (
     INFINITE,
     add,
+    add_decimals,
     add_long_double,
     compare,
+    format_long_double,
     parse_long_double,
 )
 
@@ -122,3 +125,18 @@ def test_comparisons(a: Decimal, b: Decimal) -> None:
     difference = x[0] * Fraction(2) ** x[1] - y[0] * Fraction(2) ** y[1]
     assert (compare(x, y) > 0, compare(x, y) < 0) == (difference > 0, difference < 0)
     assert compare((-1, INFINITE), x) < 0 < compare((1, INFINITE), x)
+
+
+SHORT = st.from_regex(rb"-?[0-9]{1,18}(\.[0-9]{0,20})?", fullmatch=True)
+
+
+@pytest.mark.needs_c
+@pytest.mark.skipif(platform.machine() != "x86_64", reason="needs the x87 format")
+@given(SHORT, SHORT)
+@example(b"-0", b"-0.0")
+@example(b"0", b"-0.000000000000000001")
+def test_the_processor_adds_short_decimals_alike(a: bytes, b: bytes) -> None:
+    x, y = parse_long_double(a), parse_long_double(b)
+    assert x is not None
+    assert y is not None
+    assert add_decimals(a, b) == format_long_double(add(x, y))

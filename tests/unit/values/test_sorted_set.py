@@ -133,7 +133,7 @@ def test_random_changes(names: int, seed: int) -> None:
         assert value.score(member) == model.get(member)
         assert (member in value) is (member in model)
     check(value, model)
-    rebuilt = SortedSet.from_items(Limits(), model.items())
+    rebuilt = SortedSet.from_scores(Limits(), dict(model.items()))
     check(rebuilt, model)
     for member in list(model):
         value.remove(member)
@@ -255,9 +255,9 @@ def test_the_rest_of_a_large_sorted_set(size: int) -> None:
     rest = value.range(0, 300) + value.range(size - 300, size)
     assert value.delete(300, size - 300) == size - 600
     assert list(value) == rest
-    assert value.memory == SortedSet.from_items(Limits(), [(m, s) for s, m in rest]).memory
+    assert value.memory == SortedSet.from_scores(Limits(), {m: s for s, m in rest}).memory
     assert value.pop(100, 600) == rest[100:]
-    assert value.memory == SortedSet.from_items(Limits(), [(m, s) for s, m in rest[:100]]).memory
+    assert value.memory == SortedSet.from_scores(Limits(), {m: s for s, m in rest[:100]}).memory
     check(value, {member: score for score, member in rest[:100]})
 
 
@@ -280,7 +280,7 @@ def test_encodings(members: list[bytes], encoding: str) -> None:
     for member in members:
         value.add(member, 1.0)
     assert value.encoding() == encoding
-    assert SortedSet.from_items(Limits(), value.items()).encoding() == encoding
+    assert SortedSet.from_scores(Limits(), dict(value.items())).encoding() == encoding
     for member in members[1:]:
         value.remove(member)
     assert value.encoding() == encoding
@@ -312,8 +312,8 @@ def test_the_sign_of_zero() -> None:
     assert sign(value, b"m") == 1
     value.add(b"x" * 65, -0.0)
     assert sign(value, b"x" * 65) == -1
-    assert sign(SortedSet.from_items(Limits(), [(b"m", -0.0)]), b"m") == 1
-    assert sign(SortedSet.from_items(Limits(), [(b"x" * 65, -0.0)]), b"x" * 65) == -1
+    assert sign(SortedSet.from_scores(Limits(), {b"m": -0.0}), b"m") == 1
+    assert sign(SortedSet.from_scores(Limits(), {b"x" * 65: -0.0}), b"x" * 65) == -1
 
 
 @pytest.mark.parametrize("size", SIZES)
@@ -373,7 +373,7 @@ def test_memory(size: int, prefix: bytes) -> None:
     for i in range(size):
         value.add(prefix + b"%019d" % i, rng.random())
     assert value.memory == pytest.approx(measure(value), rel=0.03, abs=128)
-    again = SortedSet.from_items(Limits(), value.items())
+    again = SortedSet.from_scores(Limits(), dict(value.items()))
     assert again.memory == pytest.approx(measure(again), rel=0.03, abs=128)
 
 
