@@ -12,6 +12,8 @@ import click
 from rich.console import Console
 
 from bench.cluster import HEALING, PARTS, examine_cluster
+from bench.cpu.comparison import METHOD as CPU_METHOD
+from bench.cpu.comparison import examine_cpu
 from bench.durability import examine_files, examine_logged_writes
 from bench.failover import examine_failovers
 from bench.fixtures import examine_fixtures
@@ -272,6 +274,11 @@ RIVAL_SETTINGS: Final = ("50 clients", "1 client")
     help="Also measure replicas, and writes to a master that has some. --against includes all but "
     "the writes.",
 )
+@click.option(
+    "--cpu",
+    is_flag=True,
+    help="Also measure processor time per request, beside Redis 8 and Valkey.",
+)
 @click.option("--cluster", is_flag=True, help="Also measure cluster mode.")
 @click.option("--reshard", is_flag=True, help="Also measure how fast slots move.")
 @click.option("--sentinels", is_flag=True, help="Also measure failovers by sentinels.")
@@ -341,6 +348,7 @@ def main(
     memory: bool,
     durability: bool | None,
     replication: bool | None,
+    cpu: bool,
     cluster: bool,
     reshard: bool,
     sentinels: bool,
@@ -379,6 +387,7 @@ def main(
     has_replicas = bool(rivals) if replication is None else replication
     chapters = (
         ("Benchmarks", METHOD, speed or memory),
+        ("Processor time per request", CPU_METHOD, cpu),
         ("Benchmarks of durability", DURABILITY_METHOD, has_files),
         ("Benchmarks of replication", REPLICATION_METHOD, has_replicas),
         ("Benchmarks of cluster mode", CLUSTER_METHOD, cluster),
@@ -403,17 +412,15 @@ def main(
     method = "\n\n".join(methods).format(
         rounds=rounds, seconds=seconds, keys=moved, few=moved // KEY_BY_KEY, each=KEYS_EACH
     )
-    newer = _require_newest(newest) if data_types or kills or slow_reads else None
-    valkey = valkey_command()
-    if reshard and valkey is None:
-        raise click.ClickException("--reshard needs a Valkey 9 server: name it in VALKEY_SERVER.")
+    newer = _require_newest(newest) if cpu or data_types or kills or slow_reads else None
+    valkey = _require_valkey() if cpu or reshard else None
 
     def examine_beside(theirs: list[str]) -> Report:
         """Measure our node and one peer."""
         others = [theirs]
         if newer is not None:
             others.insert(0, newer)
-        if reshard and valkey is not None:
+        if valkey is not None:
             others.append(valkey)
         title = titles[0] if len(titles) == 1 else "Benchmarks"
         machine = describe(ours, *others)
@@ -431,6 +438,8 @@ def main(
                 progress.print(f"memory: {count:,} × {shape.name}")
                 report.weights.append(measure_memory(ours, theirs, shape, count, rounds))
             report.idle.append(measure_empty_memory(ours, theirs, rounds))
+        if cpu and newer is not None and valkey is not None:
+            report.cpu = examine_cpu((ours, newer, valkey), rounds, progress.print)
         if has_files:
             progress.print("durability")
             report.durability = examine_files(ours, theirs, moved, rounds)
@@ -538,6 +547,14 @@ def _require_newest(named: str | None) -> list[str]:
         raise click.ClickException(
             "--types and --kills need a Redis 8 server: name it with --newest."
         )
+    return command
+
+
+def _require_valkey() -> list[str]:
+    """Return the command of Valkey 9. Raises ClickException."""
+    command = valkey_command()
+    if command is None:
+        raise click.ClickException("--cpu and --reshard need Valkey 9: name it in VALKEY_SERVER.")
     return command
 
 

@@ -141,6 +141,7 @@ class Report:
         self.weights: list[Weight] = []
         self.findings: list[Finding] = []
         self.fixtures: list[Finding] = []
+        self.cpu: dict[str, list[Duel]] = {}  # by title
         self.durability: list[Duel] = []
         self.replication: list[Duel] = []
         self.sync: list[Duel] = []
@@ -160,6 +161,9 @@ class Report:
             found.append((setting.name, SPEED_COLUMNS, rows))
         if self.weights:
             found.append(("Memory", MEMORY_COLUMNS, memory_rows(self.weights)))
+        for title, duels in self.cpu.items():
+            columns = ["what", "ours", "best peer", *DUEL_COLUMNS[3:]]
+            found.append((title, columns, duel_rows(duels)))
         for title, duels in (
             ("Durability", self.durability),
             ("Replication", self.replication),
@@ -218,6 +222,7 @@ class Report:
             "machine": self.machine,
             "speed": [each.as_dict() for each in self.comparisons],
             "memory": [each.as_dict() for each in self.weights],
+            "cpu": {title: [each.as_dict() for each in rows] for title, rows in self.cpu.items()},
             "durability": [each.as_dict() for each in self.durability],
             "replication": [each.as_dict() for each in self.replication],
             "sync": [each.as_dict() for each in self.sync],

@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import fcntl
-import hashlib
 import os
 import shutil
-import subprocess
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -14,7 +11,7 @@ from typing import Final, NoReturn
 
 import pytest
 
-from sentrio.testing import Cluster, RouterProcess, ServerProcess, scale_timeout
+from sentrio.testing import Cluster, RouterProcess, ServerProcess
 from tests.applications.catalogue import (
     OUR_CLUSTER,
     OURS,
@@ -24,6 +21,7 @@ from tests.applications.catalogue import (
     TITLES,
     Use,
 )
+from tests.applications.packages import MISSING, install_packages
 from tests.applications.programs import Programs, RunScript, RunScriptOn
 from tests.applications.target import Target
 from tests.clusters import OURS as OUR_NODES
@@ -33,7 +31,6 @@ from tests.conftest import require_oracle
 
 FOLDER: Final = Path(__file__).parent
 MASTERS: Final = 3
-INSTALLATION_LIMIT: Final = 120.0
 SCRIPT_LIMIT: Final = 30.0
 
 _SHARED: Final = {
@@ -104,31 +101,13 @@ def _give_up(reason: str) -> NoReturn:
 
 @pytest.fixture(scope="session")
 def packages(pytestconfig: pytest.Config) -> Path:
-    """The folder `node_modules`, which is installed once for each lock file and then kept."""
-    missing = "needs node and npm (Debian: apt-get install nodejs npm)"
+    """The folder `node_modules`."""
     if shutil.which("node") is None:
-        pytest.skip(missing)
-    npm = shutil.which("npm") or _give_up(missing)
-    lock_file = (FOLDER / "package-lock.json").read_bytes()
-    folder = pytestconfig.cache.mkdir("applications") / hashlib.sha256(lock_file).hexdigest()[:16]
-    folder.mkdir(exist_ok=True)
-    with (folder / "lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)  # other test processes need the packages, too
-        if not (folder / "complete").exists():
-            for name in ("package.json", "package-lock.json", ".npmrc"):
-                shutil.copy(FOLDER / name, folder)
-            done = subprocess.run(
-                [npm, "ci", "--ignore-scripts", "--omit=optional", "--no-audit", "--no-fund"],
-                cwd=folder,
-                capture_output=True,
-                text=True,
-                timeout=scale_timeout(INSTALLATION_LIMIT),
-                check=False,
-            )
-            if done.returncode:
-                _give_up(f"npm cannot install the packages: {done.stderr[-1000:]}")
-            (folder / "complete").touch()
-    return folder / "node_modules"
+        pytest.skip(MISSING)
+    try:
+        return install_packages(pytestconfig.cache.mkdir("applications"))
+    except RuntimeError as error:
+        _give_up(str(error))
 
 
 @pytest.fixture
