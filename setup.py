@@ -96,6 +96,7 @@ CORE = [
     "sentrio/node/replication/stream.py",
     "sentrio/node/replication/sync/machine/commit.py",
     "sentrio/node/replication/sync/replies.py",
+    "sentrio/node/scripting/functions.py",
     "sentrio/node/scripting/runner.py",
     "sentrio/node/scripting/scripts.py",
     "sentrio/node/server/barriers.py",
@@ -104,6 +105,7 @@ CORE = [
     "sentrio/node/server/hub.py",
     "sentrio/node/server/read_handlers.py",
     "sentrio/node/server/limits.py",
+    "sentrio/node/services/clients/connection.py",
     "sentrio/node/services/clients/description.py",
     "sentrio/node/services/diagnostics/core_stats.py",
     "sentrio/node/services/diagnostics/key_costs.py",
@@ -111,9 +113,13 @@ CORE = [
     "sentrio/node/services/keys/commands.py",
     "sentrio/node/services/keys/expiry_commands.py",
     "sentrio/node/services/keys/sort.py",
+    "sentrio/node/services/memory/candidates.py",
+    "sentrio/node/services/memory/eviction.py",
+    "sentrio/node/services/pubsub.py",
     "sentrio/node/services/tracking/invalidations.py",
     "sentrio/node/services/tracking/tracked_keys.py",
     "sentrio/node/services/tracking/tracked_prefixes.py",
+    "sentrio/node/services/transactions.py",
     "sentrio/node/structures/*.py",
     "sentrio/node/system/tls_wire.py",
     "sentrio/node/types/*/*.py",
@@ -159,12 +165,15 @@ HOT = (
     "node/types/zset/large_scores",
     "node/types/zset/value",
 )
+# The other modules of common commands. They get enough optimization to inline Python's macros.
+WARM = ("node/engine/", "node/scripting/runner", "node/services/keys/", "node/types/")
 # Calls between modules need no detour through tables if no other library can see the functions.
 COMMON = ["-w", "-fvisibility=hidden", "-fno-asynchronous-unwind-tables"]
 FAST = [*COMMON, "-O2"]
 # Partial redundancies are rare in code that mypyc writes, and looking for them takes long. Clang
 # refuses these options.
 FAST_GCC = [*FAST, "-fno-tree-pre", "-fno-gcse"]
+MODERATE = [*COMMON, "-O1"]
 QUICK = [*COMMON, "-Og"]
 LIBRARY = "sentrio__mypyc"
 NATIVE = Path("sentrio/node/native")
@@ -315,15 +324,17 @@ class ParallelBuild(build_ext):
 
         jobs = [(source, ["-O3"]) for source in ext.sources]
         if ext.name == LIBRARY:
-            hot, cold = [], []
+            hot, warm, cold = [], [], []
             for source in ext.sources:
                 # mypyc writes node/engine/engine.py to __native_sentrio___node___engine___engine.c.
                 # The other files are its runtime library, which is hot.
                 _, is_module, name = source.replace("___", "/").partition("__native_sentrio/")
-                (hot if not is_module or name.startswith(HOT) else cold).append(source)
+                is_hot = not is_module or name.startswith(HOT)
+                (hot if is_hot else warm if name.startswith(WARM) else cold).append(source)
             macros = subprocess.check_output([*find_compiler(), "-dM", "-E", "-x", "c", os.devnull])
             fast = FAST if b"__clang__" in macros else FAST_GCC
             jobs = [(path, fast) for path in bundle(hot, "hot")]
+            jobs += [(path, MODERATE) for path in bundle(warm, "warm")]
             jobs += [(path, QUICK) for path in bundle(cold, "cold")]
         with ThreadPoolExecutor(os.cpu_count()) as pool:
             for objects in pool.map(compile_one, jobs):
