@@ -17,6 +17,8 @@ from bench.cpu.comparison import examine_cpu
 from bench.durability import examine_files, examine_logged_writes
 from bench.failover import examine_failovers
 from bench.fixtures import examine_fixtures
+from bench.fragmentation import METHOD as FRAGMENTATION_METHOD
+from bench.fragmentation import examine_fragmentation
 from bench.idle import examine_idle
 from bench.introspection import examine_introspection
 from bench.light_load import KEYS_EACH
@@ -315,6 +317,9 @@ RIVAL_SETTINGS: Final = ("50 clients", "1 client")
     "--newest",
     help="Redis 8, for --types, --kills and --slow-reads.  [default: NEWEST_REDIS_SERVER's]",
 )
+@click.option(
+    "--fragmentation", is_flag=True, help="Also measure how memory comes back, beside Redis 8."
+)
 @click.option("--idle", is_flag=True, help="Also measure servers that have nothing to do.")
 @click.option("--fixtures", is_flag=True, help="Also measure the fixtures for tests.")
 @click.option(
@@ -364,6 +369,7 @@ def main(
     router: bool,
     data_types: bool,
     newest: str | None,
+    fragmentation: bool,
     idle: bool,
     fixtures: bool,
     stalls: bool,
@@ -402,6 +408,7 @@ def main(
         ("Benchmarks of synchronous replication", SYNC_METHOD, sync),
         ("Benchmarks of the router", ROUTER_METHOD, router),
         ("Benchmarks of newer data types", TYPE_METHOD, data_types),
+        ("Benchmarks of fragmentation", FRAGMENTATION_METHOD, fragmentation),
         ("Benchmarks of idle servers", IDLE_METHOD, idle),
         ("Benchmarks of fixtures", FIXTURE_METHOD, fixtures),
         ("Pauses with many keys", STALL_METHOD, stalls),
@@ -412,7 +419,8 @@ def main(
     method = "\n\n".join(methods).format(
         rounds=rounds, seconds=seconds, keys=moved, few=moved // KEY_BY_KEY, each=KEYS_EACH
     )
-    newer = _require_newest(newest) if cpu or data_types or kills or slow_reads else None
+    needs_newest = cpu or data_types or kills or slow_reads or fragmentation
+    newer = _require_newest(newest) if needs_newest else None
     valkey = _require_valkey() if cpu or reshard else None
 
     def examine_beside(theirs: list[str]) -> Report:
@@ -496,6 +504,10 @@ def main(
             )
             report.comparisons += found
             report.weights += weights
+        if fragmentation and newer is not None:
+            report.memory_limits, report.fragmentation = examine_fragmentation(
+                ours, newer, (20 if quick else 200) << 20, progress.print
+            )
         if idle:
             progress.print("idle servers")
             report.idle += examine_idle((ours, theirs), _require_sentinel(), 5 if quick else 60)
@@ -509,6 +521,12 @@ def main(
         return report
 
     reports = [examine_beside(each) for each in peers]
+    _write_files(reports, method, json_file, markdown_file)
+
+
+def _write_files(
+    reports: Sequence[Report], method: str, json_file: Path | None, markdown_file: Path | None
+) -> None:
     if json_file:
         found = [report.as_dict() for report in reports]
         json_file.write_text(json.dumps(found if len(found) > 1 else found[0], indent=2) + "\n")

@@ -151,6 +151,8 @@ class Report:
         self.introspection: list[Duel] = []
         self.idle: list[Duel] = []
         self.slow_reads: list[Duel] = []
+        self.fragmentation: list[Duel] = []
+        self.memory_limits: list[Duel] = []
 
     def sections(self) -> list[tuple[str, list[str], Rows]]:
         """Return the title, columns and rows of each table."""
@@ -172,9 +174,13 @@ class Report:
             ("Introspection", self.introspection),
             ("Idle servers", self.idle),
             ("Slow reads", self.slow_reads),
+            ("Fragmentation", self.fragmentation),
         ):
             if duels:
                 found.append((title, DUEL_COLUMNS, duel_rows(duels)))
+        if self.memory_limits:
+            columns = ["what", "ours", "limit", *DUEL_COLUMNS[3:]]
+            found.append(("Memory that comes back", columns, duel_rows(self.memory_limits)))
         if self.sync:
             columns = ["what", "with it", "other", *DUEL_COLUMNS[3:]]
             found.append(("Synchronous replication", columns, duel_rows(self.sync)))
@@ -232,6 +238,8 @@ class Report:
             "introspection": [each.as_dict() for each in self.introspection],
             "idle": [each.as_dict() for each in self.idle],
             "slow_reads": [each.as_dict() for each in self.slow_reads],
+            "fragmentation": [each.as_dict() for each in self.fragmentation],
+            "memory_limits": [each.as_dict() for each in self.memory_limits],
             "fixtures": [each.as_dict() for each in self.fixtures],
             "pauses": [each.as_dict() for each in self.findings],
         }

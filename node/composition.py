@@ -45,8 +45,10 @@ from sentrio.node.services.diagnostics.slowlog import SlowLog
 from sentrio.node.services.keys import commands, expiry_commands, sort
 from sentrio.node.services.keys.expiration import Expiration
 from sentrio.node.services.memory.commands import MemoryCommands
+from sentrio.node.services.memory.defragmentation import Defragmentation
 from sentrio.node.services.memory.eviction import Eviction
 from sentrio.node.services.memory.lazy_free import LazyFree
+from sentrio.node.services.memory.page_release import PageRelease
 from sentrio.node.services.pubsub import PubSub
 from sentrio.node.services.slow_reads.child import ForkedReadChild
 from sentrio.node.services.slow_reads.component import SlowReads, StartChild
@@ -144,6 +146,7 @@ def _make_components(
     history = History(lambda: b"%040x" % random.getrandbits(160))
 
     housekeeping = [Expiration(server), LazyFree(server), Eviction(server)]
+    defragmentation = Defragmentation(server, types)
     connections = Connections(server, mode, lambda: b"replica" if role.is_replica else b"master")
     access = AccessControl(server, connections)
     tracking = Tracking(server)
@@ -173,6 +176,8 @@ def _make_components(
     components = [
         Information(server, mode, count_replicated=replication.count_bytes),
         *housekeeping,
+        defragmentation,
+        PageRelease(server),
         connections,
         access,
         Clients(server),
@@ -184,7 +189,7 @@ def _make_components(
         pause,
         Configuration(server),
         Introspection(server),
-        MemoryCommands(server, functions.measure),
+        MemoryCommands(server, functions.measure, defragmentation),
         slow_log,
         HotKeys(server),
         latency,

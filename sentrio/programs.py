@@ -33,10 +33,13 @@ from sentrio.node.server import process
 from sentrio.node.server.oom_score import CHILD, MASTER, REPLICA, OomScore
 from sentrio.node.server.server import CannotListen, LoadFailed, Server, watch_signals
 from sentrio.node.server.title import NAME, Title
+from sentrio.node.services.memory.page_release import PageRelease
+from sentrio.node.system.cgroup import find_memory_limit
 from sentrio.node.system.clock import Clock, choose_clock
 from sentrio.node.system.collector import tune_collector
 from sentrio.node.system.compilation import BUILD
 from sentrio.node.system.files import Files, choose_files
+from sentrio.node.system.heap import install_allocator
 from sentrio.node.system.log import ROLE_MASTER, ROLE_REPLICA, ROLE_SENTINEL, Log
 from sentrio.node.system.network import Network, SystemNetwork
 from sentrio.node.system.scheduling import take_short_slices
@@ -46,7 +49,6 @@ from sentrio.node.system.usage import (
     release_code,
     release_memory,
     resident_memory,
-    use_huge_pages,
 )
 from sentrio.node.system.version import REDIS_VERSION, SENTRIO_VERSION
 
@@ -301,6 +303,8 @@ def serve(
         config.boolean("always-show-logo"),
     )
     process.warn_about_backlog(log, config.integer("tcp-backlog"))
+    if program.mode(config) not in ("sentinel", "router"):
+        process.warn_about_memory(log, config.integer("maxmemory"), find_memory_limit())
 
     def initialized() -> None:
         pid_file.write()
@@ -348,7 +352,8 @@ async def run_server(
     """Serve until SHUTDOWN or a signal, and return the exit code."""
     code = 0
     keep_free_memory()
-    use_huge_pages()
+    if any(isinstance(each, PageRelease) for each in server.engine.components):
+        install_allocator()
     take_short_slices()
     async with trio.open_nursery() as nursery:
         await nursery.start(watch_signals, server)

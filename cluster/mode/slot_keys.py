@@ -167,6 +167,9 @@ class SlotIndex(KeyIndex):
         used = self.used()
         return used & self._hidden_slots.bits | self._select_foreign(used)
 
+    def entry_lists(self) -> list[list[Entry] | None]:
+        return self._slots
+
     def new_empty(self) -> SlotIndex:
         return SlotIndex(self._hidden_slots, self._select_foreign)
 

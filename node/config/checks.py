@@ -110,16 +110,6 @@ def check_title_template(template: str) -> None:
         raise ConfigError("template format is invalid or contains unknown variables")
 
 
-def check_defragmentation(enabled: bool) -> None:
-    """Refuse to enable defragmentation, like a Redis without its modified allocator."""
-    if enabled:
-        raise ConfigError(
-            "Active defragmentation cannot be enabled: it requires a Redis server compiled "
-            "with a modified Jemalloc like the one shipped by default with the Redis source "
-            "distribution"
-        )
-
-
 def check_shutdown_flags(flags: tuple[str, ...]) -> None:
     """Check that `save` and `nosave` are not combined."""
     if "save" in flags and "nosave" in flags:

@@ -501,6 +501,60 @@ MEMORY: Final[list[Directive]] = [
     Integer(
         "active-expire-effort", 1, 1, 10, "Effort spent on finding expired keys in the background."
     ),
+    Bool(
+        "activedefrag",
+        True,
+        "Move data in the background, so that free memory can be returned to the system.",
+    ),
+    Memory(
+        "active-defrag-ignore-bytes",
+        4 * 1024 * 1024,
+        1,
+        INT64_MAX,
+        "Wasted bytes below which memory is not defragmented.",
+    ),
+    Integer(
+        "active-defrag-threshold-lower",
+        5,
+        0,
+        1000,
+        "Percentage of wasted memory at which defragmentation starts.",
+    ),
+    Integer(
+        "active-defrag-threshold-upper",
+        15,
+        0,
+        1000,
+        "Percentage of wasted memory at which defragmentation uses its maximum effort.",
+    ),
+    Integer(
+        "active-defrag-cycle-min",
+        1,
+        1,
+        99,
+        "Minimum effort of defragmentation, in percent of the time.",
+    ),
+    Integer(
+        "active-defrag-cycle-max",
+        25,
+        1,
+        99,
+        "Maximum effort of defragmentation, in percent of the time.",
+    ),
+    Integer(
+        "active-defrag-cycle-us",
+        500,
+        0,
+        100_000,
+        "Microseconds of each step of defragmentation; up to three times as many on a busy server.",
+    ),
+    Integer(
+        "active-defrag-max-scan-fields",
+        1000,
+        1,
+        INT64_MAX,
+        "Maximum of keys and elements that defragmentation visits before it checks the time.",
+    ),
     Bool("lazyfree-lazy-eviction", False, "Free evicted values in the background."),
     Bool("lazyfree-lazy-expire", False, "Free expired values in the background."),
     Bool(

@@ -9,7 +9,6 @@ that component's.
 from typing import Final
 
 from sentrio.node.config.checks import (
-    check_defragmentation,
     check_import_mode,
 )
 from sentrio.node.config.directive import (
@@ -331,44 +330,6 @@ PROCESS: Final[list[Directive]] = [
     Text("ignore-warnings", "", "System warnings that are ignored.", has_effect=False),
     _bool("activerehashing", True, "Rehash in the background."),
     _bool("jemalloc-bg-thread", True, "Let the allocator purge memory in a background thread."),
-    Bool(
-        "activedefrag",
-        False,
-        "Defragment memory while running; cannot be enabled.",
-        has_effect=False,
-        check=check_defragmentation,
-    ),
-    _memory(
-        "active-defrag-ignore-bytes",
-        100 * 1024 * 1024,
-        1,
-        INT64_MAX,
-        "Wasted bytes below which memory is not defragmented.",
-    ),
-    _int(
-        "active-defrag-threshold-lower",
-        10,
-        0,
-        1000,
-        "Percentage of wasted memory at which defragmentation starts.",
-    ),
-    _int(
-        "active-defrag-threshold-upper",
-        100,
-        0,
-        1000,
-        "Percentage of wasted memory for maximum effort.",
-    ),
-    _int("active-defrag-cycle-us", 500, 0, 100_000, "Microseconds of each step."),
-    _int("active-defrag-cycle-min", 1, 1, 99, "Minimum effort in percent of CPU time."),
-    _int("active-defrag-cycle-max", 25, 1, 99, "Maximum effort in percent of CPU time."),
-    _int(
-        "active-defrag-max-scan-fields",
-        1000,
-        1,
-        INT64_MAX,
-        "Fields of a value that are scanned in one step.",
-    ),
     _bool("crash-memcheck-enabled", True, "Test memory when the server crashes."),
     _bool("enable-debug-assert", False, "Check costly assertions.", mutable=False, hidden=True),
     _bool("use-exit-on-panic", False, "Exit instead of abort on a panic.", hidden=True),

@@ -53,6 +53,10 @@ def _get_encoding(value: Collection) -> str:
     return value.encoding()
 
 
+def _no_samples(limits: Limits) -> Iterable[object]:
+    return ()
+
+
 def _already_portable(key: bytes, value: Value) -> tuple[Value, list[list[bytes]]]:
     return value, []
 
@@ -88,12 +92,15 @@ class DataType:
     list_elements   what DEBUG LISTPACK and DEBUG QUICKLIST print of a value with that encoding
     list_buckets    the number of elements in each bucket of a value with the encoding hashtable or
                     skiplist, for DEBUG HTSTATS-KEY
+    make_samples    returns a new instance of each class that its values and its index consist of.
+                    Such objects are defragmented, and a snapshot copies none of their pages. The
+                    classes need ``__slots__``, no cycles, and no use for their identity
     """
 
     __slots__ = (
         *("name", "type_reply", "value_classes", "groups", "codec", "rewrite", "digest", "titles"),
         *("components", "make_index", "copy", "encoding", "make_portable", "packed_kind"),
-        *("list_elements", "list_buckets"),
+        *("list_elements", "list_buckets", "make_samples"),
     )
 
     def __init__(
@@ -114,6 +121,7 @@ class DataType:
         packed_kind: int = -1,
         list_elements: Callable[[Any], Iterable[object]] | None = None,
         list_buckets: Callable[[Any], list[int]] | None = None,
+        make_samples: Callable[[Limits], Iterable[object]] | None = None,
     ) -> None:
         self.name = name
         self.type_reply = Status(name.encode())
@@ -131,6 +139,7 @@ class DataType:
         self.packed_kind = packed_kind
         self.list_elements = list_elements
         self.list_buckets = list_buckets
+        self.make_samples: Callable[[Limits], Iterable[object]] = make_samples or _no_samples
 
 
 class TypeRegistry:

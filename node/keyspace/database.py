@@ -47,6 +47,9 @@ EVENT_NEW: Final = 1 << 14  # n
 KEYS_PER_BATCH: Final = 64
 """The number of keys that an iteration takes from the table at once."""
 
+ROWS_PER_BATCH: Final = 4
+"""The same for the values that a forked child writes, since it holds a copy of each."""
+
 # Reasons not to delete expired keys (``Keyspace.expiry_inhibitors``). Such keys are only hidden.
 CLIENTS_PAUSED: Final = 1 << 0  # CLIENT PAUSE: the data must not change
 # Data is being loaded. The commands of an append-only file ran in the past, when keys that have
@@ -151,7 +154,7 @@ class Database:
     def view(self, key: bytes) -> Value | None:
         """Like :meth:`find`, but faster for small collections, which stay packed.
 
-        The result may be a copy. The caller must neither change nor store it, nor read its
+        The result may be a copy. The caller must neither change nor store it, nor rely on its
         ``memory``.
         """
         keyspace = self.keyspace

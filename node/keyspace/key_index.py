@@ -62,6 +62,14 @@ class KeyIndex:
         """Return those of ``keys`` that SCAN, KEYS and RANDOMKEY may return."""
         return keys
 
+    def entry_lists(self) -> list[list[Entry] | None]:
+        """Return the index's entries by hash slot, each at its ``index_position``.
+
+        Defragmentation replaces the entries that it moves. It moves none that the index keeps
+        elsewhere.
+        """
+        return []
+
     def new_empty(self) -> KeyIndex:
         """Return an empty index of the same kind."""
         raise NotImplementedError

@@ -16,6 +16,7 @@ from sentrio.node.structures.collection import Collection, Packable, Value, meas
 from sentrio.node.structures.packer import Packer
 from sentrio.node.structures.table import Table, scan_buckets
 from sentrio.node.system.compilation import USE_C
+from sentrio.node.system.heap import copy_on_read
 
 if TYPE_CHECKING:
     from sentrio.node.native.key_table import Entry, KeyInfo, KeyTable, Row
@@ -175,6 +176,11 @@ class PlainTable:
                 values.append(value)
         return values
 
+    def defragment(
+        self, slot: int, lists: list[list[Entry] | None], values: list[object]
+    ) -> tuple[int, int, int]:
+        return 0, 0, 0  # Python's allocator does not tell what should be moved.
+
     def load(
         self,
         data: bytes,
@@ -283,31 +289,24 @@ def _ignore_shared(is_shared: bool) -> None:
 
 
 def enter_fork_child() -> None:
-    """Make the C extensions return copies of stored strings. Call this in a forked child.
-
-    Returning a stored object would write to its reference count, and so cause copy-on-write.
-    """
-    for begin in _fork_child_hooks:
-        begin()
+    """Make tables and containers return copies of what they store. Call this in a forked child."""
+    copy_on_read()
 
 
 def _sum_memory(tables: list[KeyTable]) -> int:
     return sum([table.memory for table in tables])
 
 
-_fork_child_hooks: Final[list[Callable[[], None]]] = []
-
 set_tables_shared: Callable[[bool], None] = _ignore_shared
 sum_memory: Callable[[list[KeyTable]], int] = _sum_memory
 _table_type: Callable[..., KeyTable] = cast("Callable[..., KeyTable]", PlainTable)
 
 if USE_C:
-    from sentrio.node.native import containers, key_table
+    from sentrio.node.native import key_table
 
     _table_type = key_table.KeyTable
     set_tables_shared = key_table.set_shared
     sum_memory = key_table.sum_memory
-    _fork_child_hooks.extend((key_table.enter_fork_child, containers.enter_fork_child))
 
 
 def make_table(packer: Packer | None = None) -> KeyTable:

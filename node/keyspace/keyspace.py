@@ -32,6 +32,8 @@ class KeyspaceStatistics:
         "expired_time_cap_reached",
         "expire_cycle_cpu_ns",
         "evicted",
+        *("defrag_hits", "defrag_misses", "defrag_key_hits", "defrag_key_misses"),
+        *("defrag_ns", "current_defrag_ns", "defrag_effort"),
     )
 
     def __init__(self) -> None:
@@ -42,6 +44,14 @@ class KeyspaceStatistics:
         self.expired_time_cap_reached = 0  # expire cycles that ended because their time was up
         self.expire_cycle_cpu_ns = 0
         self.evicted = 0
+        # The blocks and the keys' entries that defragmentation has moved, and has left in place.
+        self.defrag_hits = 0
+        self.defrag_misses = 0
+        self.defrag_key_hits = 0
+        self.defrag_key_misses = 0
+        self.defrag_ns = 0  # the time spent on it
+        self.current_defrag_ns = 0  # the same for the running pass
+        self.defrag_effort = 0  # the running pass's share of the time, in percent
 
 
 class Keyspace:

@@ -2,7 +2,6 @@
 
 #include "base/platform.h"
 
-#include "base/cow.h"
 #include "base/pyutil.h"
 #include "types/elements.h"
 #include "types/fields.h"
@@ -14,16 +13,10 @@
 #include "types/scores.h"
 #include "types/set.h"
 
-static PyMethodDef module_functions[] = {
-    PY_METHOD("enter_fork_child", cow_enter_child, METH_NOARGS),
-    {0},
-};
-
 static PyModuleDef module_definition = {
     PyModuleDef_HEAD_INIT,
     .m_name = "sentrio.node.native.containers",
     .m_size = -1,
-    .m_methods = module_functions,
 };
 
 PyMODINIT_FUNC
@@ -39,7 +32,8 @@ PyInit_containers(void)
     codecs[PACKED_ZSET] = score_array_codec;
     codecs[PACKED_LIST] = quicklist_codec;
 
-    PyObject *capsule = PyCapsule_New(codecs, PACKED_CODECS_CAPSULE, NULL);
+    heap_api = HEAP_IMPORT_API();
+    PyObject *capsule = heap_api ? PyCapsule_New(codecs, PACKED_CODECS_CAPSULE, NULL) : NULL;
     PyObject *module = capsule == NULL ? NULL : py_module_new(&module_definition, types);
     if (module != NULL && PyModule_AddObjectRef(module, "packing", capsule) < 0)
         Py_CLEAR(module);

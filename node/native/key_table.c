@@ -5,8 +5,8 @@
 
 #include "base/platform.h"
 
-#include "base/cow.h"
 #include "base/pyutil.h"
+#include "formats/key_slot.h"
 #include "keyspace/dump.h"
 #include "keyspace/load.h"
 #include "keyspace/packing.h"
@@ -424,6 +424,7 @@ static PyMethodDef key_table_methods[] = {
     PY_METHOD("prefetch_requests", key_table_prefetch_requests, METH_FASTCALL),
     PY_METHOD("take", key_table_take, METH_FASTCALL),
     PY_METHOD("drain", key_table_drain, METH_O),
+    PY_METHOD("defragment", scan_defragment, METH_VARARGS),
     PY_METHOD("reserve", key_table_reserve, METH_O),
     PY_METHOD("clock", key_table_clock, METH_O),
     PY_METHOD("set_clock", key_table_set_clock, METH_FASTCALL),
@@ -500,7 +501,6 @@ module_sum_memory(PyObject *Py_UNUSED(module), PyObject *tables)
 
 static PyMethodDef module_functions[] = {
     PY_METHOD("sum_memory", module_sum_memory, METH_O),
-    PY_METHOD("enter_fork_child", cow_enter_child, METH_NOARGS),
     PY_METHOD("set_shared", module_set_shared, METH_O),
     {0},
 };
@@ -516,5 +516,6 @@ PyMODINIT_FUNC
 PyInit_key_table(void)
 {
     static PyTypeObject *const types[] = {&entry_type, &key_table_type, NULL};
-    return py_module_new(&module_definition, types);
+    key_slot_init();
+    return (heap_api = HEAP_IMPORT_API()) ? py_module_new(&module_definition, types) : NULL;
 }

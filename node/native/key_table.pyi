@@ -22,12 +22,6 @@ def set_shared(is_shared: bool, /) -> None:
 def sum_memory(tables: list[KeyTable], /) -> int:
     """Return the total ``memory`` of tables. With `maxmemory`, each command needs it."""
 
-def enter_fork_child() -> None:
-    """Return copies of strings from now on. Call this in a forked child.
-
-    Returning a stored object would write to its reference count, and so cause copy-on-write.
-    """
-
 class Entry:
     """A key in a table.
 
@@ -73,7 +67,7 @@ class KeyTable:
     def read(self, key: bytes, now: object, touch: bool, /) -> Value | None:
         """Like :meth:`find`, but a packed value stays packed, and the result is a copy of it.
 
-        The caller must neither change nor store it, nor read its ``memory``.
+        The caller must neither change nor store it, nor rely on its ``memory``.
         """
 
     def probe(self, key: bytes, now: object, touch: bool, /) -> bool | None:
@@ -136,6 +130,17 @@ class KeyTable:
 
     def drain(self, budget: int, /) -> list[Value]:
         """Free about ``budget`` keys. Return their collection and bytearray objects."""
+
+    def defragment(
+        self, slot: int, lists: list[list[Entry] | None], values: list[object], /
+    ) -> tuple[int, int, int]:
+        """Move the entries of a few dozen slots, and their values, out of sparse slabs.
+
+        Return the next slot, which is 0 at the end, and how many entries were visited and moved.
+        Collections are appended to ``values``, since their parts are left to the caller. ``lists``
+        are those of the key index (`KeyIndex.entry_lists`), whose references are updated. An entry
+        or a value that anything else refers to stays where it is.
+        """
 
     def load(
         self,

@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Callable
 
 from sentrio.node.config import Config
-from sentrio.node.keyspace.database import KEYS_PER_BATCH
+from sentrio.node.keyspace.database import ROWS_PER_BATCH
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.keyspace.logged_state import encode_entry
 from sentrio.node.persistence.dataset import (
@@ -55,7 +55,7 @@ def write_commands(
         writer.request(encode_request([b"SELECT", b"%d" % db.index]))
         slot = 0
         while slot < db.table.size:
-            slot, count, requests, rows = db.table.requests(slot, KEYS_PER_BATCH)
+            slot, count, requests, rows = db.table.requests(slot, ROWS_PER_BATCH)
             if count:
                 writer.request(requests)
             for key, value, deadline, _ in rows:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.keyspace.database import EVENT_NEW, KEYS_PER_BATCH
+from sentrio.node.keyspace.database import EVENT_NEW, ROWS_PER_BATCH
 from sentrio.node.keyspace.key_table import CLOCK_MASK
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.rdb.format import (
@@ -94,11 +94,11 @@ def write_dataset(
         slot = 0
         while slot < table.size:
             if frequency or has_hidden_keys:
-                slot, rows = table.rows(slot, KEYS_PER_BATCH)
+                slot, rows = table.rows(slot, ROWS_PER_BATCH)
             else:
                 now = keyspace.clock if recency else -1
                 slot, count, records, rows = table.records(
-                    slot, KEYS_PER_BATCH, now, writer.compress
+                    slot, ROWS_PER_BATCH, now, writer.compress
                 )
                 writer.records(records)
                 written += count

@@ -19,9 +19,15 @@ from collections.abc import Callable, MutableMapping
 from pathlib import Path
 from typing import Final
 
+from sentrio.node.protocol.numerals import human_size
 from sentrio.node.system.compilation import explain_fallback
 from sentrio.node.system.log import NOTICE, WARNING, Log
+from sentrio.node.system.usage import total_memory
 from sentrio.node.system.version import REDIS_VERSION, SENTRIO_VERSION
+
+# What the process may occupy: an empty server and its slack, plus this much per byte of data.
+BASE_MEMORY_BYTES: Final = 64 << 20
+RESIDENT_RATIO: Final = 1.25
 
 DEFAULT_PID_FILE: Final = "/var/run/sentrio.pid"
 RESERVED_FILES: Final = 32
@@ -296,6 +302,24 @@ def warn_about_backlog(log: Log, backlog: int) -> None:
             f"WARNING: The TCP backlog setting of {backlog} cannot be enforced because "
             f"/proc/sys/net/core/somaxconn is set to the lower value of {limit}."
         )
+
+
+def warn_about_memory(log: Log, maxmemory: int, limit: int | None) -> None:
+    """Log a warning if the data may outgrow the cgroup's ``limit``. Sizes are in bytes."""
+    if limit is None or limit >= total_memory():
+        return
+    advised = int((limit - BASE_MEMORY_BYTES) / RESIDENT_RATIO) >> 20
+    if 0 < maxmemory <= advised << 20:
+        return
+    fault = (
+        f"maxmemory ({human_size(maxmemory)}) is too high" if maxmemory else "maxmemory is unset"
+    )
+    remedy = f"Set maxmemory to at most {advised}mb, or raise" if advised > 0 else "Raise"
+    log.warning(
+        f"WARNING: {fault}, and the cgroup limits this process to {human_size(limit)} of memory. "
+        f"The kernel kills it when it needs more. {remedy} the limit. Writes during a snapshot "
+        "need further memory."
+    )
 
 
 def adjust_open_files_limit(wanted: int, log: Log) -> int:

@@ -27,7 +27,7 @@ C_MODULES: Final = (
     "sentrio.node.native.key_table",
     "sentrio.node.native.lua_libraries",
     "sentrio.node.native.scanner",
-    "sentrio.node.native.arenas",
+    "sentrio.node.native.heap",
     "sentrio.node.native.sockets",
     "sentrio.node.native.bits",
     "sentrio.node.native.containers",

@@ -14,13 +14,7 @@ from collections.abc import Callable, Iterator, Set
 from pathlib import Path
 from typing import Final
 
-from sentrio.node.system.compilation import USE_C
-
-use_huge_pages: Callable[[], bool] = bool  # returns False
-if USE_C:
-    from sentrio.node.native import arenas
-
-    use_huge_pages = arenas.use_huge_pages
+from sentrio.node.system.heap import measure_heap
 
 _PAGE: Final = os.sysconf("SC_PAGE_SIZE")
 _STATUS: Final = Path("/proc/self/statm")
@@ -141,10 +135,7 @@ def keep_free_memory() -> None:
 
 
 def release_memory() -> None:
-    """Return free memory of the C heap to the system, where the C library has ``malloc_trim``.
-
-    Python returns its own arenas as soon as they are empty.
-    """
+    """Return free memory of the C heap to the system, where the C library has ``malloc_trim``."""
     trim = _libc_function("malloc_trim")
     if trim is not None:
         trim(0)
@@ -154,9 +145,12 @@ _STATUS_FIELDS: Final = ("VmPeak", "VmSize", "VmHWM", "VmData", "VmSwap", "RssAn
 
 
 def allocator_report() -> str:
-    """Return lines of text about Python's allocator, its cyclic collector and the process."""
+    """Return lines of text about the allocators, the cyclic collector and the process."""
+    heap = measure_heap()
     lines = [
-        f"blocks in use (Python objects up to 512 bytes): {sys.getallocatedblocks()}",
+        f"slabs: {heap.active} bytes, of which {heap.unused} are free blocks",
+        f"free pages that are still resident: {heap.dirty} bytes",
+        f"blocks in use in Python's own allocator: {sys.getallocatedblocks()}",
         f"objects that the cyclic collector ignores: {gc.get_freeze_count()}",
     ]
     for generation, stats in enumerate(gc.get_stats()):

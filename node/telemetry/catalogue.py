@@ -1,8 +1,7 @@
 """All metrics that a node or a sentinel may export, each declared once.
 
 Names, kinds and labels are those of redis_exporter (oliver006/redis_exporter), so dashboards and
-alerts made for it work without it. Metrics of features that this server lacks (active
-defragmentation) are 0. Metrics of modules are not exported.
+alerts made for it work without it. Metrics of modules are not exported.
 """
 
 from __future__ import annotations
@@ -131,13 +130,19 @@ MEMORY: Final = [
     Metric("config_maxmemory", GAUGE, "Memory limit (`maxmemory`), 0 for none.", "maxmemory"),
     _gauge("mem_fragmentation_ratio", "", "Ratio of resident to used memory."),
     _gauge("mem_fragmentation_bytes", "", "Resident memory minus used memory."),
-    _gauge("allocator_allocated", "allocator_allocated_bytes", "Same as `memory_used_bytes`."),
-    _gauge("allocator_active", "allocator_active_bytes", "Same as `memory_used_rss_bytes`."),
-    _gauge("allocator_resident", "allocator_resident_bytes", "Same as `memory_used_rss_bytes`."),
-    _gauge("allocator_frag_ratio", "", "Same as `mem_fragmentation_ratio`."),
-    _gauge("allocator_frag_bytes", "", "Same as `mem_fragmentation_bytes`."),
-    _gauge("allocator_rss_ratio", "", "Always 1."),
-    _gauge("allocator_rss_bytes", "", "Always 0."),
+    _gauge(
+        "allocator_allocated", "allocator_allocated_bytes", "Size of the allocator's blocks in use."
+    ),
+    _gauge("allocator_active", "allocator_active_bytes", "Size of the allocator's slabs."),
+    _gauge(
+        "allocator_resident",
+        "allocator_resident_bytes",
+        "Size of its slabs and of its resident free pages.",
+    ),
+    _gauge("allocator_frag_ratio", "", "Ratio of the slabs' size to that of the blocks in use."),
+    _gauge("allocator_frag_bytes", "", "Size of the free blocks in the slabs."),
+    _gauge("allocator_rss_ratio", "", "Ratio of the allocator's resident pages to its slabs."),
+    _gauge("allocator_rss_bytes", "", "Size of the free pages that are still resident."),
     _gauge("used_memory_lua", "memory_used_lua_bytes", "Lua's memory for scripts."),
     _gauge("used_memory_vm_eval", "memory_used_vm_eval_bytes", "Lua's memory for scripts."),
     _gauge(
@@ -178,11 +183,11 @@ MEMORY: Final = [
     ),
     _gauge("lazyfree_pending_objects", "", "Values waiting to be freed in the background."),
     _gauge("lazyfreed_objects", "", "Values freed in the background."),
-    _gauge("active_defrag_running", "", "Always 0."),
-    _gauge("active_defrag_hits", "defrag_hits", "Always 0."),
-    _gauge("active_defrag_misses", "defrag_misses", "Always 0."),
-    _gauge("active_defrag_key_hits", "defrag_key_hits", "Always 0."),
-    _gauge("active_defrag_key_misses", "defrag_key_misses", "Always 0."),
+    _gauge("active_defrag_running", "", "Effort of the running defragmentation in percent, or 0."),
+    _gauge("active_defrag_hits", "defrag_hits", "Blocks that defragmentation has moved."),
+    _gauge("active_defrag_misses", "defrag_misses", "Blocks that it has left in place."),
+    _gauge("active_defrag_key_hits", "defrag_key_hits", "Keys that it has moved."),
+    _gauge("active_defrag_key_misses", "defrag_key_misses", "Keys that it has left in place."),
     _gauge(
         "mem_replication_backlog",
         "mem_replication_backlog_bytes",

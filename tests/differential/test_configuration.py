@@ -43,6 +43,13 @@ OWN = {
     *("sync-sentinels", "sync-sentinel-user", "sync-sentinel-pass"),
     *("sync-master-name", "sync-state-file"),
 }
+# Defaults that differ on purpose: memory is defragmented without being asked, and sooner.
+OWN_DEFAULTS = {
+    "activedefrag": "yes",
+    "active-defrag-ignore-bytes": "4194304",
+    "active-defrag-threshold-lower": "5",
+    "active-defrag-threshold-upper": "15",
+}
 HIDDEN = (
     *("key-load-delay", "rdb-key-save-delay", "loading-process-events-interval-bytes"),
     *("lua-enable-deprecated-api", "use-exit-on-panic", "watchdog-period"),
@@ -147,7 +154,7 @@ def test_names_and_defaults(start_oracle: StartServer, newer_defaults: dict[str,
     given_at_start = {"port", "bind", "dir", "save"}
     for name, value in theirs.items():
         if name not in given_at_start:
-            assert ours[name] == value, name
+            assert ours[name] == OWN_DEFAULTS.get(name, value), name
     for name, hidden_value in hidden.items():
         assert config.formatted(name).decode() == hidden_value, name
 

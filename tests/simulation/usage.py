@@ -12,6 +12,9 @@ from contextlib import contextmanager
 from typing import Final
 from unittest.mock import patch
 
+from sentrio.node.system.heap import HeapUsage
+
+NO_HEAP: Final = HeapUsage(0, 0, 0, 0, 0)
 PID: Final = 1000
 NO_USAGE: Final = resource.struct_rusage([0] * resource.struct_rusage.n_sequence_fields)
 
@@ -24,5 +27,8 @@ def constant_usage() -> Iterator[None]:
         patch("resource.getrusage", lambda _: NO_USAGE),
         patch("time.thread_time_ns", lambda: 0),
         patch("sentrio.node.system.usage.resident_memory", lambda: 1 << 24),
+        # How many blocks can be moved depends on garbage that has not been collected yet.
+        patch("sentrio.node.services.memory.defragmentation.measure_heap", lambda: NO_HEAP),
+        patch("sentrio.node.services.memory.page_release.measure_heap", lambda: NO_HEAP),
     ):
         yield

@@ -417,7 +417,10 @@ async def _limit_memory(round: Round) -> None:
 
 async def _save(round: Round) -> None:
     command = round.draw.choice(["BGSAVE", "BGREWRITEAOF"])
-    await round.deployment.call(round.draw.choice(round.shard), command)
+    node = round.draw.choice(round.shard)
+    # A pass of defragmentation meets the child. In the simulation, it moves all data.
+    await round.deployment.call(node, "MEMORY", "PURGE")
+    await round.deployment.call(node, command)
 
 
 async def _disconnect(round: Round) -> None:

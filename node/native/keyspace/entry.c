@@ -1,11 +1,5 @@
 #include "keyspace/entry.h"
 
-static size_t
-entry_block_size(const Entry *entry)
-{
-    return offsetof(Entry, data) + entry->key_size + entry->capacity;
-}
-
 /* Return whether a string of `size` bytes should be stored inline beside a key. */
 static int
 entry_fits_inline(size_t key_size, size_t size)

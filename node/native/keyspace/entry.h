@@ -59,6 +59,13 @@ entry_clock_at(int64_t now)
     return now / 1000 & ENTRY_CLOCK_MASK;
 }
 
+/* Return the size of an entry's block. */
+static inline size_t
+entry_block_size(const Entry *entry)
+{
+    return offsetof(Entry, data) + entry->key_size + entry->capacity;
+}
+
 /* Return the address of the value's bytes. */
 static inline unsigned char *
 entry_value_address(Entry *entry)

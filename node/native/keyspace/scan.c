@@ -1,6 +1,7 @@
 #include "keyspace/scan.h"
 
 #include "base/number.h"
+#include "formats/key_slot.h"
 #include "keyspace/packing.h"
 
 #define SCAN_MAX_SAMPLED_CHAIN 16 /* Keys further down a chain are never picked at random. */
@@ -19,8 +20,11 @@ scan_describe(const KeyTable *self, Entry *entry)
 PyObject *
 scan_describe_row(KeyTable *self, Entry *entry)
 {
-    return Py_BuildValue("NNNk", entry_load_key(entry), packing_view(self, entry),
-                         table_load_deadline(self, entry), (unsigned long)entry->clock);
+    PyObject *value = heap_api->is_child && entry->value_size == ENTRY_OBJECT
+                          ? heap_api->copy(entry_object(entry))
+                          : packing_view(self, entry);
+    return Py_BuildValue("NNNk", entry_load_key(entry), value, table_load_deadline(self, entry),
+                         (unsigned long)entry->clock);
 }
 
 /* Sampling. */
@@ -240,4 +244,45 @@ scan_from_cursor(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
         if (PyList_GET_SIZE(keys) >= max_count || !--visits)
             return Py_BuildValue("LN", (long long)position, keys);
     }
+}
+
+/* Defragmentation. */
+
+/* Return the address of the key index's reference to an entry, or NULL. */
+static PyObject **
+scan_find_indexed(Entry *entry, PyObject *lists)
+{
+    int slot = key_slot_of((Slice){entry->data, entry->key_size});
+    PyObject *list = slot < PyList_GET_SIZE(lists) ? PyList_GET_ITEM(lists, slot) : Py_None;
+    if (!PyList_Check(list) || (size_t)entry->index_position >= (size_t)PyList_GET_SIZE(list))
+        return NULL;
+    PyObject **item = &((PyListObject *)list)->ob_item[entry->index_position];
+    return *item == (PyObject *)entry ? item : NULL;
+}
+
+PyObject *
+scan_defragment(KeyTable *self, PyObject *args)
+{
+    size_t at, size = self->size, visited = 0, moved = 0;
+    PyObject *lists, *values;
+    if (!PyArg_ParseTuple(args, "nO!O!", &at, &PyList_Type, &lists, &PyList_Type, &values))
+        return NULL;
+    for (size_t end = at + HEAP_MAX_VISITS; at < end && at < size; at++) {
+        __builtin_prefetch(self->slots[Py_MIN(at + 8, size - 1)]);
+        for (Entry **link = &self->slots[at], *old; (old = *link) != NULL; link = &(*link)->next) {
+            PyObject **indexed = Py_REFCNT(old) == 2 ? scan_find_indexed(old, lists) : NULL;
+            if (Py_REFCNT(old) == 1 || indexed != NULL)
+                *link = heap_api->move_block(old, entry_block_size(old));
+            if (*link != old && indexed != NULL)
+                *indexed = (PyObject *)*link;
+            if (*link != old && (*link)->deadline_index >= 0)
+                self->expiring[(*link)->deadline_index] = *link;
+            visited++, moved += *link != old;
+            if (entry_is_external(*link))
+                heap_api->move_object(entry_value_address(*link));
+            if ((*link)->value_size == ENTRY_OBJECT && PyList_Append(values, entry_object(*link)))
+                return NULL;
+        }
+    }
+    return Py_BuildValue("nnn", at < size ? at : 0, visited, moved);
 }

@@ -1,4 +1,4 @@
-/* The methods of KeyTable that iterate, sample and scan. key_table.pyi documents them.
+/* The methods of KeyTable that iterate, sample, scan and defragment. See key_table.pyi.
 
    A SCAN cursor is a position in the order of bit-reversed hashes. In that order a slot is one
    interval whatever the size of the table, and a split divides it in two:
@@ -36,5 +36,8 @@ PyObject *scan_keys(KeyTable *self, PyObject *args);
 
 /* scan(cursor, count) */
 PyObject *scan_from_cursor(KeyTable *self, PyObject *const *args, Py_ssize_t nargs);
+
+/* defragment(slot, lists, values) */
+PyObject *scan_defragment(KeyTable *self, PyObject *args);
 
 #endif

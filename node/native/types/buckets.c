@@ -1,6 +1,7 @@
 #include "types/buckets.h"
 
 #include "base/alloc.h"
+#include "base/heap_api.h"
 
 #define BUCKETS_MAX_LOAD 8     /* entries per bucket, above which one is split */
 #define BUCKETS_MIN_LOAD 2     /* entries per bucket, below which two are merged */
@@ -147,11 +148,11 @@ buckets_release(Buckets *self, PyObject *object)
 static FORCE_INLINE void
 buckets_release_all(Buckets *self, const BucketLayout *layout, Bucket *bucket)
 {
-    PyObject *objects[2];
+    const unsigned char *pointers[2];
     for (size_t offset = 0; bucket != NULL && offset < bucket->size;
          offset += layout->size(bucket->data + offset))
-        for (int n = layout->objects(bucket->data + offset, objects); n--;)
-            buckets_release(self, objects[n]);
+        for (int n = layout->objects(bucket->data + offset, pointers); n--;)
+            buckets_release(self, py_load_pointer(pointers[n]));
 }
 
 /* Growing and shrinking. */
@@ -362,8 +363,9 @@ buckets_remove(Buckets *self, const BucketLayout *layout, Py_ssize_t index,
 {
     Bucket *bucket = *buckets_slot(self, index);
     assert(entry >= bucket->data && entry < bucket->data + bucket->size);
-    PyObject *objects[2];
-    int object_count = layout->objects(entry, objects);
+    const unsigned char *pointers[2];
+    for (int n = layout->objects(entry, pointers); n--;)
+        buckets_release(self, py_load_pointer(pointers[n]));
     if (--bucket->count == 0)
         buckets_free_bucket(self, index);
     else
@@ -371,8 +373,6 @@ buckets_remove(Buckets *self, const BucketLayout *layout, Py_ssize_t index,
     assert(buckets_is_consistent(self, layout, index));
     if (self->table != NULL && --self->table->count < self->table->size * BUCKETS_MIN_LOAD)
         buckets_merge(self);
-    while (object_count--)
-        buckets_release(self, objects[object_count]);
 }
 
 int
@@ -445,15 +445,35 @@ buckets_copy(Buckets *self, const BucketLayout *layout)
             return PyErr_NoMemory();
         }
         memcpy(copied, bucket, sizeof(Bucket) + bucket->size);
-        PyObject *objects[2];
+        const unsigned char *pointers[2];
         for (size_t offset = 0; offset < copied->size;
              offset += layout->size(copied->data + offset))
-            for (int n = layout->objects(copied->data + offset, objects); n--;)
-                Py_INCREF(objects[n]);
+            for (int n = layout->objects(copied->data + offset, pointers); n--;)
+                Py_INCREF(py_load_pointer(pointers[n]));
     }
     other->allocated = self->allocated;
     other->encoding = self->encoding;
     return (PyObject *)other;
+}
+
+PyObject *
+buckets_defragment(Buckets *self, const BucketLayout *layout, PyObject *cursor)
+{
+    size_t at = PyLong_AsSize_t(cursor), size = buckets_size(self);
+    if (!at && self->table != NULL) {
+        BucketTable *table = self->table = heap_api->move_block(self->table, sizeof *table);
+        table->buckets = heap_api->move_block(table->buckets, table->capacity * sizeof(Bucket *));
+    }
+    for (size_t end = at + HEAP_MAX_VISITS / 4; at < end && at < size; at++) {
+        Bucket **slot = buckets_slot(self, at);
+        Bucket *bucket = *slot = heap_api->move_block(*slot, buckets_block_size(*slot));
+        const unsigned char *pointers[2];
+        for (size_t offset = 0; bucket != NULL && offset < bucket->size;
+             offset += layout->size(bucket->data + offset))
+            for (int n = layout->objects(bucket->data + offset, pointers); n--;)
+                heap_api->move_object(pointers[n]);
+    }
+    return PyErr_Occurred() ? NULL : PyLong_FromSize_t(at < size ? at : 0);
 }
 
 FORCE_INLINE PyObject *

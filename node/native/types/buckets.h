@@ -56,8 +56,8 @@ typedef struct {
     Py_hash_t (*hash)(const unsigned char *entry);
     /* Return a new reference to the entry's key, or NULL with an exception set. */
     PyObject *(*key)(const unsigned char *entry);
-    /* Store the objects that the entry refers to, at most two, and return their number. */
-    int (*objects)(const unsigned char *entry, PyObject **objects);
+    /* Store where the entry has pointers to objects, at most two, and return their number. */
+    int (*objects)(const unsigned char *entry, const unsigned char **pointers);
 } BucketLayout;
 
 /* Visits the entries in order. Set `buckets`, and optionally `index`, and zero the rest. */
@@ -162,6 +162,9 @@ PyObject *buckets_copy(Buckets *self, const BucketLayout *layout);
 /* drain(budget): free whole buckets, about `budget` entries, and return how many there were.
    Lookups are unreliable until all entries are freed. */
 PyObject *buckets_drain(Buckets *self, const BucketLayout *layout, PyObject *number);
+
+/* defragment(cursor), see containers.pyi. */
+PyObject *buckets_defragment(Buckets *self, const BucketLayout *layout, PyObject *cursor);
 
 /* names(bucket): return a list of the keys in one bucket, or in all of them for -1. */
 PyObject *buckets_keys(Buckets *self, const BucketLayout *layout, PyObject *number);

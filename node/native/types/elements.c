@@ -461,6 +461,7 @@ static PyMethodDef elements_methods[] = {
     PY_METHOD("insert", elements_insert, METH_FASTCALL),
     PY_METHOD("remove", elements_remove, METH_FASTCALL),
     PY_METHOD("find", elements_find, METH_VARARGS),
+    PY_METHOD("defragment", quicklist_defragment, METH_O),
     PY_METHOD("copy", quicklist_copy, METH_NOARGS),
     PY_METHOD("drain", elements_drain, METH_O),
     PY_METHOD("unpack", elements_unpack, METH_O),

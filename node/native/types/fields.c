@@ -69,13 +69,13 @@ fields_entry_hash(const unsigned char *entry)
 }
 
 static int
-fields_entry_objects(const unsigned char *entry, PyObject **objects)
+fields_entry_objects(const unsigned char *entry, const unsigned char **pointers)
 {
     int count = 0;
     if (entry[PACKED_FIELD_FLAGS] & FIELDS_NAME_EXTERNAL)
-        objects[count++] = py_load_pointer(entry + PACKED_FIELD_HEADER);
+        pointers[count++] = entry + PACKED_FIELD_HEADER;
     if (entry[PACKED_FIELD_FLAGS] & FIELDS_VALUE_EXTERNAL)
-        objects[count++] = py_load_pointer(fields_value_address(entry));
+        pointers[count++] = fields_value_address(entry);
     return count;
 }
 
@@ -392,6 +392,12 @@ fields_drain(Buckets *self, PyObject *number)
     return buckets_drain(self, &fields_layout, number);
 }
 
+static PyObject *
+fields_defragment(Buckets *self, PyObject *number)
+{
+    return buckets_defragment(self, &fields_layout, number);
+}
+
 static void
 fields_dealloc(Buckets *self)
 {
@@ -409,6 +415,7 @@ static PyMethodDef fields_methods[] = {
     PY_METHOD("values", fields_values, METH_O),
     PY_METHOD("entries", fields_entries, METH_O),
     PY_METHOD("draw", fields_draw, METH_O),
+    PY_METHOD("defragment", fields_defragment, METH_O),
     PY_METHOD("copy", fields_copy, METH_NOARGS),
     PY_METHOD("unpack", fields_unpack, METH_O),
     PY_METHOD("drain", fields_drain, METH_O),

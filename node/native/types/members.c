@@ -144,6 +144,12 @@ members_drain(Buckets *self, PyObject *number)
     return buckets_drain(self, &set_layout, number);
 }
 
+static PyObject *
+members_defragment(Buckets *self, PyObject *number)
+{
+    return buckets_defragment(self, &set_layout, number);
+}
+
 static void
 members_dealloc(Buckets *self)
 {
@@ -211,6 +217,7 @@ static PyMethodDef members_methods[] = {
     PY_METHOD("merge", members_merge, METH_FASTCALL),
     PY_METHOD("count", members_count, METH_FASTCALL),
     PY_METHOD("summarize", members_summarize, METH_NOARGS),
+    PY_METHOD("defragment", members_defragment, METH_O),
     PY_METHOD("copy", members_copy, METH_NOARGS),
     PY_METHOD("unpack", members_unpack, METH_O),
     PY_METHOD("drain", members_drain, METH_O),

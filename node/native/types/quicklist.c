@@ -390,6 +390,24 @@ quicklist_dealloc(Quicklist *self)
 }
 
 PyObject *
+quicklist_defragment(Quicklist *self, PyObject *cursor)
+{
+    size_t at = PyLong_AsSize_t(cursor), size = quicklist_node_count(self);
+    if (!at && self->nodes != NULL)
+        self->nodes = heap_api->move_block(self->nodes, sizeof(Buffer) + self->nodes->capacity);
+    if (at < size) {
+        Buffer **slot = &quicklist_nodes(self)[at++].buffer;
+        *slot = heap_api->move_block(*slot, sizeof(Buffer) + (*slot)->capacity);
+        for (const unsigned char *entry = buffer_begin(*slot);
+             self->external_count && entry < buffer_end(*slot);
+             entry += quicklist_entry_size(entry))
+            if (*entry == ITEM_EXTERNAL)
+                heap_api->move_object(entry + 1);
+    }
+    return PyErr_Occurred() ? NULL : PyLong_FromSize_t(at < size ? at : 0);
+}
+
+PyObject *
 quicklist_copy(Quicklist *self, PyObject *Py_UNUSED(ignored))
 {
     Quicklist *other = (Quicklist *)quicklist_new(Py_TYPE(self), NULL, NULL);

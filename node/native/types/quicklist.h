@@ -136,6 +136,9 @@ PyObject *quicklist_new(PyTypeObject *type, PyObject *args, PyObject *kwargs);
 /* tp_dealloc. */
 void quicklist_dealloc(Quicklist *self);
 
+/* defragment(cursor), see containers.pyi. */
+PyObject *quicklist_defragment(Quicklist *self, PyObject *cursor);
+
 /* copy(). On failure, return NULL with an exception set. */
 PyObject *quicklist_copy(Quicklist *self, PyObject *ignored);
 

@@ -1,5 +1,6 @@
 #include "types/ranking.h"
 
+#include "base/alloc.h"
 #include "base/cow.h"
 #include "types/score_map.h"
 #include "types/sorted_list.h"
@@ -103,6 +104,38 @@ ranking_drop_last(SortedList *self, PyObject *number)
     if (count > 0 && self->count)
         sorted_list_remove_range(self, Py_MAX(self->count - count, 0), self->count);
     Py_RETURN_NONE;
+}
+
+static PyObject *
+ranking_defragment(SortedList *self, PyObject *args)
+{
+    size_t at, size = self->size, groups = self->capacity / SORTED_LIST_GROUP_NODES + 1;
+    Buckets *map = NULL;
+    if (!PyArg_ParseTuple(args, "n|O!", &at, &score_map_type, &map))
+        return NULL;
+    if (!at) {
+        self->nodes = heap_api->move_block(self->nodes, self->capacity * sizeof *self->nodes);
+        self->last = heap_api->move_block(self->last, self->capacity * sizeof *self->last);
+        self->groups = heap_api->move_block(self->groups, groups * sizeof *self->groups);
+    }
+    if (at >= size)
+        return PyLong_FromLong(0);
+    SortedListNode *node = &self->nodes[at];
+    node->entries = heap_api->move_block(node->entries, node->capacity * sizeof *node->entries);
+    for (SortedListEntry *each = node->entries; each < node->entries + node->count; each++) {
+        PyObject *old = each->member;
+        Py_ssize_t bucket;
+        unsigned char *entry = NULL;
+        if (map != NULL && Py_REFCNT(old) == 2 && PyBytes_CheckExact(old))
+            score_map_find(map, old, &bucket, &entry);
+        if (entry != NULL && score_map_entry_member(entry) == old) { /* the only other reference */
+            each->member = heap_api->move_block(old, ALLOC_BYTES_OVERHEAD + Py_SIZE(old));
+            memcpy(entry + SCORE_MAP_MEMBER_OFFSET, &each->member, sizeof old);
+        } else
+            heap_api->move_object(&each->member);
+    }
+    self->last[at] = node->entries[node->count - 1];
+    return PyLong_FromSize_t((at + 1) % size);
 }
 
 /* Ranks. */
@@ -254,6 +287,7 @@ ranking_sizeof(SortedList *self, PyObject *Py_UNUSED(ignored))
 
 static PyMethodDef ranking_methods[] = {
     PY_METHOD("fill", ranking_fill, METH_O),
+    PY_METHOD("defragment", ranking_defragment, METH_VARARGS),
     PY_METHOD("copy", sorted_list_copy, METH_NOARGS),
     PY_METHOD("insert", ranking_insert, METH_FASTCALL),
     PY_METHOD("take", ranking_take, METH_FASTCALL),

@@ -22,9 +22,9 @@ score_map_entry_key(const unsigned char *entry)
 }
 
 static int
-score_map_entry_objects(const unsigned char *entry, PyObject **objects)
+score_map_entry_objects(const unsigned char *entry, const unsigned char **pointers)
 {
-    objects[0] = score_map_entry_member(entry);
+    *pointers = entry + SCORE_MAP_MEMBER_OFFSET;
     return 1;
 }
 
@@ -180,6 +180,12 @@ score_map_drain(Buckets *self, PyObject *number)
     return buckets_drain(self, &score_map_layout, number);
 }
 
+static PyObject *
+score_map_defragment(Buckets *self, PyObject *number)
+{
+    return buckets_defragment(self, &score_map_layout, number);
+}
+
 static void
 score_map_dealloc(Buckets *self)
 {
@@ -193,6 +199,7 @@ static PyMethodDef score_map_methods[] = {
     PY_METHOD("delete", score_map_delete, METH_O),
     PY_METHOD("names", score_map_names, METH_O),
     PY_METHOD("draw", score_map_draw, METH_O),
+    PY_METHOD("defragment", score_map_defragment, METH_O),
     PY_METHOD("copy", score_map_copy, METH_NOARGS),
     PY_METHOD("drain", score_map_drain, METH_O),
     PY_METHOD("__sizeof__", buckets_sizeof, METH_NOARGS),

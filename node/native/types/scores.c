@@ -1,6 +1,7 @@
 #include "types/scores.h"
 
 #include "base/alloc.h"
+#include "base/heap_api.h"
 #include "formats/resp.h"
 #include "types/score_array.h"
 #include "types/zset_args.h"
@@ -294,6 +295,13 @@ scores_drop_last(ScoreArray *self, PyObject *number)
 
 /* The whole set. */
 
+static PyObject *
+scores_defragment(ScoreArray *self, PyObject *Py_UNUSED(cursor))
+{
+    self->headers = heap_api->move_block(self->headers, self->size);
+    return PyLong_FromLong(0);
+}
+
 static void
 scores_dealloc(ScoreArray *self)
 {
@@ -395,6 +403,7 @@ static PyMethodDef scores_methods[] = {
     PY_METHOD("encode", scores_encode, METH_FASTCALL),
     PY_METHOD("cut", scores_cut, METH_FASTCALL),
     PY_METHOD("drop_last", scores_drop_last, METH_O),
+    PY_METHOD("defragment", scores_defragment, METH_O),
     PY_METHOD("copy", scores_copy, METH_NOARGS),
     PY_METHOD("fill", scores_fill, METH_O),
     PY_METHOD("unpack", scores_unpack, METH_O),

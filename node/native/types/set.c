@@ -8,9 +8,9 @@ set_entry_hash(const unsigned char *entry)
 }
 
 static int
-set_entry_objects(const unsigned char *entry, PyObject **objects)
+set_entry_objects(const unsigned char *entry, const unsigned char **pointers)
 {
-    *objects = *entry == ITEM_EXTERNAL ? py_load_pointer(entry + 1) : NULL;
+    *pointers = entry + 1;
     return *entry == ITEM_EXTERNAL;
 }
 

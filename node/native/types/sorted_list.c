@@ -3,7 +3,6 @@
 #include "base/alloc.h"
 #include "base/slice.h"
 
-#define SORTED_LIST_GROUP_NODES 64
 #define SORTED_LIST_MIN_NODE_LIMIT 128 /* the initial `max_node_entries` */
 #define SORTED_LIST_NODES_PER_ENTRY                               \
     32 /* With more nodes per entry of a node, the limit doubles. \

@@ -20,6 +20,8 @@
 
 #include "base/platform.h"
 
+#define SORTED_LIST_GROUP_NODES 64
+
 typedef struct {
     double score;
     PyObject *member; /* bytes */

@@ -22,6 +22,7 @@ from sentrio.node.rdb.crc64 import crc64
 from sentrio.node.server.hub import Hub
 from sentrio.node.services.diagnostics.statistics import PERIOD_NS, Rate, percentile
 from sentrio.node.system.compilation import CORE, EXTENSIONS
+from sentrio.node.system.heap import measure_heap
 from sentrio.node.system.usage import (
     ResidentMemory,
     children_times,
@@ -36,24 +37,13 @@ if TYPE_CHECKING:
     from sentrio.node.config import Config
     from sentrio.node.server.server import Server
 
-# Features of Redis that this server lacks: active defragmentation, I/O threads,
-# fixed-size reply buffers.
+# Features of Redis that this server lacks: I/O threads, fixed-size reply buffers.
 UNSUPPORTED_FIELDS: Final[Fields] = [
     (name, 0)
     for name in (
-        *("active_defrag_hits", "active_defrag_misses"),
-        *("active_defrag_key_hits", "active_defrag_key_misses"),
-        *("total_active_defrag_time", "current_active_defrag_time"),
         *("dump_payload_sanitizations", "io_threaded_reads_processed"),
         *("io_threaded_writes_processed", "reply_buffer_shrinks", "reply_buffer_expands"),
     )
-]
-# The resident memory of the allocator is taken to be that of the process.
-ALLOCATOR_RESIDENT: Final[Fields] = [
-    ("allocator_rss_ratio", 1.0),
-    ("allocator_rss_bytes", 0),
-    ("rss_overhead_ratio", 1.0),
-    ("rss_overhead_bytes", 0),
 ]
 
 
@@ -310,6 +300,12 @@ class CoreStats:
             ("eventloop_duration_cmd_sum", statistics.spent_ns // 1000),
             ("instantaneous_eventloop_cycles_per_sec", int(cycles.mean)),
             ("instantaneous_eventloop_duration_usec", duration),
+            ("active_defrag_hits", keys.defrag_hits),
+            ("active_defrag_misses", keys.defrag_misses),
+            ("active_defrag_key_hits", keys.defrag_key_hits),
+            ("active_defrag_key_misses", keys.defrag_key_misses),
+            ("total_active_defrag_time", keys.defrag_ns // 1_000_000),
+            ("current_active_defrag_time", keys.current_defrag_ns // 1_000_000),
             *UNSUPPORTED_FIELDS,
         ]
 
@@ -483,6 +479,13 @@ class MemoryStats:
         self.dataset = max(0, self.used - self.overhead)
         self.resident = self._process.measure(engine.ended_ns)
 
+    def measure_allocator(self) -> tuple[int, int, int]:
+        """Return the size of the allocator's blocks in use, its slabs, and its resident pages."""
+        heap = measure_heap()
+        if not heap.active:  # Redis reports the same if its allocator has no statistics.
+            return self.used, self.resident, self.resident
+        return heap.allocated, heap.active, heap.active + heap.dirty
+
     def watch(self) -> object:
         """Return a value that changes whenever the section has to be collected again."""
         keyspace = self._engine.keyspace
@@ -495,6 +498,7 @@ class MemoryStats:
         self.measure()
         trash = self._engine.keyspace.trash
         used, resident, peak = self.used, self.resident, self.peak
+        allocated, active, retained = self.measure_allocator()
         ratio = resident / max(1, used)
         used_fields, resident_fields, peak_fields, total_fields, limit_fields = self._sizes
         return [
@@ -506,17 +510,19 @@ class MemoryStats:
             ("used_memory_startup", 0),
             ("used_memory_dataset", self.dataset),
             ("used_memory_dataset_perc", f"{self.dataset * 100 / max(1, used):.2f}%"),
-            # Redis reports the same if its allocator has no statistics.
-            ("allocator_allocated", used),
-            ("allocator_active", resident),
-            ("allocator_resident", resident),
+            ("allocator_allocated", allocated),
+            ("allocator_active", active),
+            ("allocator_resident", retained),
             *total_fields.fields(self.total),
             *self.measure_scripts().describe(),
             *limit_fields.fields(self._config.integer("maxmemory")),
             ("maxmemory_policy", self._config.text("maxmemory-policy")),
-            ("allocator_frag_ratio", ratio),
-            ("allocator_frag_bytes", resident - used),
-            *ALLOCATOR_RESIDENT,
+            ("allocator_frag_ratio", active / max(1, allocated)),
+            ("allocator_frag_bytes", active - allocated),
+            ("allocator_rss_ratio", retained / max(1, active)),
+            ("allocator_rss_bytes", retained - active),
+            ("rss_overhead_ratio", resident / max(1, retained)),
+            ("rss_overhead_bytes", resident - retained),
             ("mem_fragmentation_ratio", ratio),
             ("mem_fragmentation_bytes", resident - used),
             (
@@ -529,8 +535,8 @@ class MemoryStats:
             ("mem_clients_normal", self.clients),
             ("mem_cluster_links", self.links),
             ("mem_aof_buffer", self.aof_buffer),
-            ("mem_allocator", "pymalloc"),
-            ("active_defrag_running", 0),
+            ("mem_allocator", "slabs" if measure_heap().active else "pymalloc"),
+            ("active_defrag_running", self._engine.keyspace.statistics.defrag_effort),
             ("lazyfree_pending_objects", len(trash)),
             ("lazyfreed_objects", trash.freed),
         ]

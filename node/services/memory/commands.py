@@ -20,7 +20,9 @@ from sentrio.node.keyspace.key_table import DEADLINE_MEMORY, ENTRY_MEMORY, entry
 from sentrio.node.protocol.numerals import human_size
 from sentrio.node.protocol.resp import OK, CachedReply, Map, Reply, ReplyError, Verbatim, encode
 from sentrio.node.services.diagnostics.core_stats import MemoryStats, ScriptUsage
+from sentrio.node.services.memory.defragmentation import Defragmentation
 from sentrio.node.structures.collection import Packable
+from sentrio.node.system.heap import release_pages
 from sentrio.node.system.usage import (
     allocator_report,
     release_memory,
@@ -47,7 +49,7 @@ HELP: Final = (
     "MALLOC-STATS",
     "    Return the allocator's statistics.",
     "PURGE",
-    "    Return the process's free memory to the operating system.",
+    "    Return free memory to the operating system, and start defragmenting.",
     "STATS",
     "    Return details about memory usage.",
     "USAGE <key> [SAMPLES <count>]",
@@ -59,8 +61,14 @@ HELP: Final = (
 class MemoryCommands(Component):
     """The MEMORY command and INFO's section Memory."""
 
-    def __init__(self, server: Server, measure_scripts: Callable[[], ScriptUsage]) -> None:
+    def __init__(
+        self,
+        server: Server,
+        measure_scripts: Callable[[], ScriptUsage],
+        defragmentation: Defragmentation,
+    ) -> None:
         super().__init__(server.engine)
+        self._defragmentation = defragmentation
         self._config = server.config
         self.memory_stats = MemoryStats(server.engine, server.config, measure_scripts)
         self._cached_stats = CachedReply(self._encode_stats)
@@ -123,6 +131,7 @@ class MemoryCommands(Component):
         stats = self.memory_stats
         stats.measure()
         used, resident = stats.used, stats.resident
+        allocated, active, retained = stats.measure_allocator()
         scripts = stats.measure_scripts()
         keys = keyspace.count
         items: list[Reply] = [
@@ -152,15 +161,15 @@ class MemoryCommands(Component):
             *(b"dataset.bytes", stats.dataset),
             *(b"dataset.percentage", stats.dataset * 100 / max(1, used)),
             *(b"peak.percentage", used * 100 / max(1, stats.peak)),
-            *(b"allocator.allocated", used),
-            *(b"allocator.active", resident),
-            *(b"allocator.resident", resident),
-            *(b"allocator-fragmentation.ratio", resident / max(1, used)),
-            *(b"allocator-fragmentation.bytes", resident - used),
-            *(b"allocator-rss.ratio", 1.0),
-            *(b"allocator-rss.bytes", 0),
-            *(b"rss-overhead.ratio", 1.0),
-            *(b"rss-overhead.bytes", 0),
+            *(b"allocator.allocated", allocated),
+            *(b"allocator.active", active),
+            *(b"allocator.resident", retained),
+            *(b"allocator-fragmentation.ratio", active / max(1, allocated)),
+            *(b"allocator-fragmentation.bytes", active - allocated),
+            *(b"allocator-rss.ratio", retained / max(1, active)),
+            *(b"allocator-rss.bytes", retained - active),
+            *(b"rss-overhead.ratio", resident / max(1, retained)),
+            *(b"rss-overhead.bytes", resident - retained),
             *(b"fragmentation", resident / max(1, used)),
             *(b"fragmentation.bytes", resident - used),
             *(b"lazyfree.pending-bytes", keyspace.trash.memory),
@@ -197,13 +206,13 @@ class MemoryCommands(Component):
         if peak > used * 1.5:
             found.append(
                 f"The server used {human_size(peak)} at its peak, more than one and a half times "
-                f"the {human_size(used)} that it uses now. It reuses the memory that it has freed, "
-                "but returns only a part of it to the operating system. Try MEMORY PURGE."
+                f"the {human_size(used)} that it uses now. With activedefrag, it returns the rest "
+                "to the operating system within seconds. Otherwise try MEMORY PURGE."
             )
         if resident - used > 512 * 1024 * 1024 and resident > used * 2:
             found.append(
                 f"The process occupies {human_size(resident)}, more than twice the memory it uses: "
-                "its memory is fragmented. MEMORY PURGE may help; a restart does."
+                "its memory is fragmented. Enable activedefrag, or try MEMORY PURGE."
             )
         if clients > 100 * 1024 * 1024 and clients > used // 10:
             found.append(
@@ -243,8 +252,11 @@ class MemoryCommands(Component):
         tips=["request_policy:all_shards", "response_policy:all_succeeded"],
     )
     def purge(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Release free memory. The reply is OK even if none could be released."""
+        """Release free pages, and start a pass of defragmentation. The reply is always OK."""
+        while release_pages():
+            pass
         release_memory()
+        self._defragmentation.request()
         return OK
 
     @GROUP.command(

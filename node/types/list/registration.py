@@ -5,9 +5,16 @@ from __future__ import annotations
 from typing import Final
 
 from sentrio.node.keyspace.data_type import DataType
+from sentrio.node.structures.collection import Limits
 from sentrio.node.structures.packer import PACKED_LIST
 from sentrio.node.types.list import blocking, codec, commands
 from sentrio.node.types.list.value import List
+
+
+def _make_samples(limits: Limits) -> list[object]:
+    value = List(limits)
+    return [value, value.elements]
+
 
 LIST_TYPE: Final = DataType(
     "list",
@@ -19,4 +26,5 @@ LIST_TYPE: Final = DataType(
     digest=codec.mix_value,
     packed_kind=PACKED_LIST,
     list_elements=iter,
+    make_samples=_make_samples,
 )

@@ -16,6 +16,7 @@ from mypy_extensions import mypyc_attr
 
 from sentrio.node.protocol.number import MAX_INTEGER
 from sentrio.node.structures.collection import ALIGNMENT_MASK, OBJECT_BYTES
+from sentrio.node.system.heap import read_items
 from sentrio.node.types.stream.entry_id import MAX_ID
 
 MAX_CHUNK_ENTRIES: Final = 256
@@ -109,8 +110,13 @@ class PendingList:
         return self.count
 
     def __iter__(self) -> Iterator[PendingEntry]:
-        for chunk in self._entries:
+        for chunk in read_items(self._entries):
             yield from chunk
+
+    @property
+    def chunks(self) -> list[list[PendingEntry]]:
+        """The entries in order, a few hundred in each list. Read-only for callers."""
+        return self._entries
 
     def _find_chunk(self, identifier: int) -> int:
         """Return the index of the chunk that an ID belongs to."""
@@ -179,6 +185,17 @@ class PendingList:
             self._entries.insert(at + 1, entries[half:])
             del ids[half:]
             del entries[half:]
+
+    def replace(self, pel_entry: PendingEntry) -> None:
+        """Put a pending entry in the place of the one with its ID, if there is one."""
+        if not self._ids:
+            return
+        at = self._find_chunk(pel_entry.id)
+        ids = self._ids[at]
+        index = bisect_left(ids, pel_entry.id)
+        if index < len(ids) and ids[index] == pel_entry.id:
+            ids[index] = pel_entry.id
+            self._entries[at][index] = pel_entry
 
     def remove(self, identifier: int) -> PendingEntry | None:
         """Remove and return the pending entry with an ID, or return None."""
@@ -398,6 +415,30 @@ class ConsumerGroup:
         if self.claim_queue is None:
             self.claim_queue = ClaimQueue(self.pending)
         return self.claim_queue
+
+    def defragment(self, cursor: int) -> int:
+        """Reallocate a chunk of pending entries. Return the next cursor, which is 0 at the end.
+
+        Several lists refer to an entry, its ID and its owner's name, so these cannot be moved.
+        """
+        chunks = self.pending.chunks
+        if cursor >= len(chunks):
+            return 0
+        for old in chunks[cursor]:
+            consumer = None if old.owner is None else self.consumers.get(old.owner)
+            if consumer is not None and consumer.pending.seek(0) is old:
+                consumer.name = bytes(memoryview(consumer.name))
+            new = PendingEntry(
+                old.id + 0,  # another object
+                old.owner if consumer is None else consumer.name,
+                old.delivery_time,
+                old.delivery_count,
+                old.delivery_order,
+            )
+            self.pending.replace(new)
+            if consumer is not None:
+                consumer.pending.replace(new)
+        return (cursor + 1) % len(chunks)
 
     def copy(self) -> ConsumerGroup:
         """Return an independent group with the same consumers and pending entries."""

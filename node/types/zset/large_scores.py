@@ -55,6 +55,10 @@ class LargeScores:
         other.map = self.map.copy()
         return other
 
+    def defragment(self, cursor: int) -> int:
+        """Move some members, which the map and the ranking share. Return the next cursor."""
+        return self.ranking.defragment(cursor, self.map)
+
     # The map.
 
     def __len__(self) -> int:

@@ -1,0 +1,289 @@
+"""Whether memory comes back: after deletion, expiry and FLUSHALL, and while sizes drift.
+
+The tests use the same shapes of data, in smaller amounts.
+"""
+
+from __future__ import annotations
+
+import random
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from itertools import count as count_up
+from itertools import islice
+from pathlib import Path
+from typing import Final
+
+from bench.duel import Duel
+from bench.pinger import Pinger
+from sentrio.testing import ServerProcess
+from tests.wire import Client, info
+
+METHOD: Final = (
+    "`python -m bench --fragmentation` fills a new node with one shape of data, takes a snapshot "
+    "without writes, removes nine tenths of the data evenly, and then sends FLUSHALL. Resident "
+    "memory is anonymous memory beyond that of the empty server, once it has stopped falling, but "
+    "after 30 s at most. Its limit is 1.25 times `used_memory` plus 16 MB, and that of a "
+    "snapshot's copy-on-write is 5% of `used_memory`. For the peaks, the newest redis-server "
+    "gets the same requests, with `activedefrag yes`. Drifting sizes: `allkeys-lru`, and values "
+    "that grow from about 50 bytes to 30 kB and shrink again, in steps that each write as "
+    "much as `maxmemory`, while a tenth of the keys are read again."
+)
+
+MEGABYTE: Final = 1 << 20
+MAX_RESIDENT_RATIO: Final = 1.25
+SLACK_BYTES: Final = 16 * MEGABYTE
+MAX_COPIED_SHARE: Final = 0.05
+MAX_WAIT_SECONDS: Final = 30.0
+DRIFTING_SIZES: Final = (50, 200, 1000, 5000, 30_000, 400)
+
+Requests = list[list[bytes]]
+
+
+@dataclass(frozen=True, slots=True)
+class DataShape:
+    """A kind of data that consists of numbered units, such as keys, of about ``unit_bytes``."""
+
+    name: str
+    unit_bytes: int
+    add: Callable[[int], Requests]
+    remove: Callable[[int], Requests] = lambda n: [[b"DEL", _key(n)]]
+    directives: tuple[str, ...] = ()
+
+
+def _key(n: int) -> bytes:
+    return b"key:%09d" % n
+
+
+def _texts(n: int, count: int, size: int) -> list[bytes]:
+    return [(b"%d.%d:" % (n, at)).ljust(size, b"x") for at in range(count)]
+
+
+def _pairs(n: int, count: int, size: int) -> list[bytes]:
+    return [word for at, text in enumerate(_texts(n, count, size)) for word in (b"%d" % at, text)]
+
+
+def _strings(name: str, size: int, *directives: str) -> DataShape:
+    return DataShape(
+        name, size + 70, lambda n: [[b"SET", _key(n), bytes(size)]], directives=directives
+    )
+
+
+def _add_stream(key: bytes, n: int, count: int, size: int) -> Requests:
+    """Return requests that add entries and deliver them. The first unit creates the group."""
+    create = [[b"XGROUP", b"CREATE", key, b"group", b"0", b"MKSTREAM"]]
+    return [
+        *(create if key != b"large" or not n else []),
+        *([b"XADD", key, each, b"f", bytes(size)] for each in _list_ids(n, count)),
+        [b"XREADGROUP", b"GROUP", b"group", b"worker:%d" % (n % 7), b"STREAMS", key, b">"],
+    ]
+
+
+def _list_ids(n: int, count: int) -> list[bytes]:
+    return [b"%d-%d" % (1_700_000_000_000 + n, at) for at in range(count)]
+
+
+def _add_expiring_fields(n: int) -> Requests:
+    expire = [b"HEXPIRE", _key(n), b"100000", b"FIELDS", b"2", b"0", b"1"]
+    return [[b"HSET", _key(n), *_pairs(n, 10, 40)], expire]
+
+
+def _in_large(command: bytes, count: int, size: int, *before: bytes) -> Callable[[int], Requests]:
+    """Return a function that sends a unit's texts, each after ``before``, to one large key."""
+    return lambda n: [
+        [command, b"large", *(word for text in _texts(n, count, size) for word in (*before, text))]
+    ]
+
+
+STRINGS: Final = _strings("strings of 200 bytes", 200)
+EXPIRING: Final = DataShape(
+    "strings of 200 bytes that expire",
+    290,
+    lambda n: [[b"SET", _key(n), bytes(200), b"EX", b"100000"]],
+    lambda n: [[b"PEXPIRE", _key(n), b"%d" % (100 + n % 1000)]],
+)
+DATA_SHAPES: Final = (
+    STRINGS,
+    EXPIRING,
+    _strings("strings of 200 bytes in cluster mode", 200, "--cluster-enabled", "yes"),
+    _strings("strings of 4 kB", 4096),
+    _strings("strings of 100 kB", 100_000),
+    DataShape("appended strings", 800, lambda n: [[b"APPEND", _key(n), bytes(300)]] * 2),
+    DataShape("small hashes", 400, lambda n: [[b"HSET", _key(n), *_pairs(n, 10, 25)]]),
+    DataShape("hashes of long values", 900, lambda n: [[b"HSET", _key(n), *_pairs(n, 2, 300)]]),
+    DataShape("hashes with expiring fields", 950, _add_expiring_fields),
+    DataShape("sets", 1100, lambda n: [[b"SADD", _key(n), *_texts(n, 10, 90)]]),
+    DataShape("lists", 1400, lambda n: [[b"RPUSH", _key(n), *_texts(n, 20, 50)]]),
+    DataShape("sorted sets", 1400, lambda n: [[b"ZADD", _key(n), *_pairs(n, 20, 50)]]),
+    DataShape("streams with groups", 5000, lambda n: _add_stream(_key(n), n, 5, 500)),
+    DataShape(
+        "one hash",
+        4300,
+        lambda n: [
+            [b"HSET", b"large", *(w for name in _texts(n, 10, 20) for w in (name, bytes(350)))]
+        ],
+        _in_large(b"HDEL", 10, 20),
+    ),
+    DataShape("one set", 1200, _in_large(b"SADD", 10, 100), _in_large(b"SREM", 10, 100)),
+    DataShape(
+        "one sorted set", 1850, _in_large(b"ZADD", 10, 100, b"0"), _in_large(b"ZREM", 10, 100)
+    ),
+    DataShape(
+        "two lists",
+        3600,
+        lambda n: [[b"RPUSH", b"dropped" if n % 10 else b"kept", *_texts(n, 10, 300)]],
+        lambda n: [[b"LTRIM", b"dropped", b"10", b"-1"]],
+    ),
+    DataShape(
+        "one stream with a group",
+        5400,
+        lambda n: _add_stream(b"large", n, 7, 560),
+        lambda n: [
+            [b"XACK", b"large", b"group", *_list_ids(n, 7)],
+            [b"XDEL", b"large", *_list_ids(n, 7)],
+        ],
+    ),
+)
+
+
+class ObservedServer:
+    """A running server whose resident memory is compared with what it had when it was empty."""
+
+    def __init__(self, server: ServerProcess, client: Client) -> None:
+        self.server = server
+        self.client = client
+        self.peak = 0  # the highest result of `measure`
+        self._empty = 0
+        self._empty = self.measure()
+        self.peak = 0
+
+    def measure(self) -> int:
+        """Return the anonymous resident memory beyond that of the empty server, in bytes."""
+        status = Path(f"/proc/{self.server.pid}/status").read_text()
+        resident = int(status.partition("RssAnon:")[2].split()[0]) * 1024 - self._empty
+        self.peak = max(self.peak, resident)
+        return resident
+
+    def read(self, field: str) -> int:
+        """Return a numeric field of INFO."""
+        return int(info(self.client)[field])
+
+    def send(self, requests: Iterable[Requests], *, may_fail: bool = False) -> None:
+        """Send groups of requests in pipelines, and follow the peak meanwhile."""
+        send = self.client.pipeline if may_fail else self.client.send_all
+        batch: Requests = []
+        for group in requests:
+            batch += group
+            if len(batch) >= 200:
+                send(batch)
+                self.measure()
+                batch = []
+        send(batch)
+
+    def fill(self, shape: DataShape, size: int) -> int:
+        """Add about ``size`` bytes, and return the number of units."""
+        count = size // shape.unit_bytes
+        self.send(map(shape.add, range(count)))
+        return count
+
+    def thin_out(self, shape: DataShape, count: int) -> None:
+        """Remove nine of every ten units."""
+        self.send(shape.remove(n) for n in range(count) if n % 10)
+
+    def save(self) -> int:
+        """Take a snapshot, and return how many bytes were copied meanwhile."""
+        self.client("BGSAVE")
+        while self.read("rdb_bgsave_in_progress"):
+            time.sleep(0.05)
+        return self.read("rdb_last_cow_size")
+
+    def settle(self, name: str) -> Duel:
+        """Wait until the memory is within its limit and has stopped falling, and return both."""
+        deadline = time.monotonic() + MAX_WAIT_SECONDS
+        before = self.measure()
+        while True:
+            time.sleep(1.5)
+            limit = self.read("used_memory") * MAX_RESIDENT_RATIO + SLACK_BYTES
+            resident = self.measure()
+            is_at_rest = resident > before - MEGABYTE and not self.read("active_defrag_running")
+            if (resident <= limit and is_at_rest) or time.monotonic() > deadline - 1.5:
+                return Duel(name, "MB", resident / MEGABYTE, limit / MEGABYTE, 1.0)
+            before = resident
+
+
+@contextmanager
+def observe(command: list[str], *directives: str) -> Iterator[ObservedServer]:
+    """Run a server without persistence. In cluster mode, it has all slots."""
+    options = ("--save", "", "--rdbcompression", "no", "--activedefrag", "yes", *directives)
+    with ServerProcess(command, *options, name="fragmentation") as server, Client(server) as client:
+        if "--cluster-enabled" in directives:
+            client("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+            while b"cluster_state:ok" not in repr(client("CLUSTER", "INFO")).encode():
+                time.sleep(0.05)
+        yield ObservedServer(server, client)
+
+
+def _examine_shape(command: list[str], shape: DataShape, size: int) -> list[Duel]:
+    with observe(command, *shape.directives) as observed:
+        count = observed.fill(shape, size)
+        limit = observed.read("used_memory") * MAX_COPIED_SHARE / MEGABYTE
+        copied = Duel(f"{shape.name}: snapshot", "MB", observed.save() / MEGABYTE, limit, 1.0)
+        observed.thin_out(shape, count)
+        thinned = observed.settle(f"{shape.name}: a tenth is left")
+        observed.client("FLUSHALL")
+        return [copied, thinned, observed.settle(f"{shape.name}: FLUSHALL")]
+
+
+def _drift(size: int) -> Iterator[Requests]:
+    draws = random.Random(0)
+    numbers = count_up()
+    for mean in DRIFTING_SIZES:
+        for number in islice(numbers, size // (mean + 70)):
+            yield [[b"SET", _key(number), bytes(draws.randint(mean // 2, mean * 3 // 2))]]
+            if number % 10 == 0:
+                yield [[b"TOUCH", _key(draws.randint(0, number) // 10 * 10)]]
+
+
+def _measure_drift(command: list[str], size: int) -> tuple[int, Duel]:
+    """Return the peak, and the memory at the end with its limit."""
+    with observe(command, "--maxmemory", str(size), "--maxmemory-policy", "allkeys-lru") as cache:
+        cache.send(_drift(size), may_fail=True)  # Redis 8.8 refuses a few writes with OOM.
+        settled = cache.settle("drifting sizes")
+        return cache.peak, settled
+
+
+def _measure_removal(command: list[str], shape: DataShape, size: int) -> tuple[int, Duel, float]:
+    """Return the peak, the memory at the end, and the longest wait after the removal in ms."""
+    with observe(command) as observed:
+        observed.thin_out(shape, observed.fill(shape, size))
+        with Pinger(observed.server) as pinger:
+            settled = observed.settle(shape.name)
+        return observed.peak, settled, pinger.longest
+
+
+def examine_fragmentation(
+    ours: list[str], theirs: list[str], size: int, report: Callable[[str], object]
+) -> tuple[list[Duel], list[Duel]]:
+    """Return our figures beside their limits, and beside Redis's, for ``size`` bytes of data."""
+    limited: list[Duel] = []
+    for shape in DATA_SHAPES:
+        report(f"fragmentation: {shape.name}")
+        limited += _examine_shape(ours, shape, size)
+    report("fragmentation: drifting sizes")
+    (peak, end), (their_peak, their_end) = (_measure_drift(each, size) for each in (ours, theirs))
+    limited.append(end)
+    compared = [
+        Duel("drifting sizes: peak", "MB", peak / MEGABYTE, their_peak / MEGABYTE, 1.0),
+        Duel("drifting sizes: at the end", "MB", end.ours, their_end.ours),
+    ]
+    for shape in (STRINGS, EXPIRING):
+        (peak, end, wait), (their_peak, their_end, their_wait) = (
+            _measure_removal(each, shape, size) for each in (ours, theirs)
+        )
+        compared += [
+            Duel(f"{shape.name}: peak", "MB", peak / MEGABYTE, their_peak / MEGABYTE, 1.0),
+            Duel(f"{shape.name}: a tenth is left", "MB", end.ours, their_end.ours),
+            Duel(f"{shape.name}: longest wait meanwhile", "ms", wait, their_wait),
+        ]
+    return limited, compared

@@ -1,0 +1,157 @@
+"""One pass of defragmentation: moves all data that lie in sparse slabs, in small steps.
+
+The key table and the containers move their own blocks. The objects in between are followed by their
+layouts (:mod:`sentrio.node.services.memory.layouts`). Only an object with one reference is moved,
+so whatever a command or a task still holds stays valid. A class whose parts have several references
+has a method ``defragment(cursor)`` like the containers' (native/containers.pyi).
+
+The data may change between two steps. Some are then visited twice, or not before the next pass.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from sentrio.node.keyspace.keyspace import Keyspace
+from sentrio.node.system.compilation import USE_C
+
+if USE_C:
+    from sentrio.node.native import heap
+
+ITEMS_PER_VISIT: Final = 64
+METHOD_COST: Final = 16
+"""What one call of a method `defragment` counts as, in elements."""
+
+MAX_DICT_ITEMS: Final = 10_000
+"""A dict is rebuilt in one step, so a larger one stays as it is."""
+
+
+class ClassLayout:
+    """The names of a class's references, in the order of `heap.layouts`, and its method."""
+
+    __slots__ = ("names", "method")
+
+    def __init__(self, names: list[str], method: Callable[[object, int], int] | None) -> None:
+        self.names = names
+        self.method = method
+
+
+_layouts: Final[dict[type, ClassLayout]] = {}
+
+
+def has_layout(cls: type) -> bool:
+    """Return whether instances of exactly this class can be moved."""
+    return cls in _layouts
+
+
+def add_layout(cls: type, offsets: dict[str, int]) -> None:
+    """Allow instances of a class to be moved and copied. ``offsets`` must be complete."""
+    heap.layouts[cls] = bytes(offsets.values())
+    _layouts[cls] = ClassLayout(list(offsets), getattr(cls, "defragment", None))
+
+
+class Defragmenter:
+    """The position of a pass over all databases. It needs the C extensions."""
+
+    __slots__ = ("_keyspace", "_db", "_slot", "_owners", "_cursors", "_budget")
+
+    def __init__(self, keyspace: Keyspace) -> None:
+        self._keyspace = keyspace
+        self._db = 0
+        self._slot = 0
+        # A stack of the objects whose parts are yet to be moved, and where each continues.
+        self._owners: list[object] = []
+        self._cursors: list[int] = []
+        self._budget = 0
+
+    def step(self, budget: int) -> bool:
+        """Visit about ``budget`` keys and elements. Return whether the pass is complete."""
+        self._budget = budget
+        while self._budget > 0:
+            if self._owners:
+                self._visit(self._owners.pop(), self._cursors.pop())
+            elif self._db < len(self._keyspace.databases):
+                self._visit_table()
+            else:
+                return True
+        return False
+
+    def _visit_table(self) -> None:
+        db = self._keyspace.databases[self._db]
+        lists = [] if db.key_index is None else db.key_index.entry_lists()
+        values: list[object] = []
+        self._slot, visited, moved = db.table.defragment(self._slot, lists, values)
+        statistics = self._keyspace.statistics
+        statistics.defrag_key_hits += moved
+        statistics.defrag_key_misses += visited - moved
+        self._budget -= max(visited, METHOD_COST)
+        if not self._slot:
+            self._db += 1
+            values.append(lists)
+            values.extend(db.value_indexes.values())
+        for value in values:
+            self._push(value, 0)
+
+    def _push(self, owner: object, cursor: int) -> None:
+        if owner is not None and type(owner) is not bytes and type(owner) is not int:
+            self._owners.append(owner)
+            self._cursors.append(cursor)
+
+    def _visit(self, owner: object, cursor: int) -> None:
+        self._budget -= 1
+        if isinstance(owner, list):
+            self._visit_list(owner, cursor)
+            return
+        layout = _layouts.get(type(owner))
+        if layout is None:
+            return
+        method = layout.method
+        if method is not None:
+            self._budget -= METHOD_COST
+            cursor = method(owner, cursor)
+            if cursor:
+                self._push(owner, cursor)
+                return
+        for at, name in enumerate(layout.names):
+            part = heap.move_part(owner, at)
+            if isinstance(part, dict):
+                setattr(owner, name, self._rebuild(part))
+            else:
+                self._push(part, 0)
+        self._budget -= len(layout.names)
+
+    def _visit_list(self, items: list[object], start: int) -> None:
+        stop = min(len(items), start + ITEMS_PER_VISIT)
+        if start < stop and not _is_movable(type(items[start])):
+            return  # such as the entries in a key index, which the table has moved
+        if stop < len(items):
+            self._push(items, stop)
+        for at in range(start, stop):
+            self._push(heap.move_part(items, at), 0)
+            self._budget -= 1
+
+    def _rebuild(self, old: dict[Any, object]) -> object:
+        """Return an equal dict in new memory. An iterator over the old one stays valid."""
+        if len(old) > MAX_DICT_ITEMS:
+            return old
+        self._budget -= 4 * len(old)
+        new: dict[object, object] = {}
+        for key in list(old):
+            cell = [old[key]]
+            old[key] = None  # so that the cell has the only reference
+            value = heap.move_part(cell, 0)
+            old[key] = value
+            if isinstance(value, dict):
+                value = self._rebuild(value)
+            else:
+                self._push(value, 0)
+            new[bytes(memoryview(key)) if type(key) is bytes else key] = value
+        # Python reuses the header of the last dict that it has freed, wherever that lies.
+        cell = [new]
+        new = {}
+        return heap.move_part(cell, 0)
+
+
+def _is_movable(cls: type) -> bool:
+    return cls is bytes or cls is type(None) or cls in _layouts

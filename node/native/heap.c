@@ -1,0 +1,278 @@
+/* The extension `heap`: installs the allocator (memory/slabs.h), and moves and copies the Python
+   objects that values consist of. heap.pyi documents the functions, and what a layout is. */
+
+#include "base/platform.h"
+
+#include "base/alloc.h"
+#include "base/heap_api.h"
+#include "base/pyutil.h"
+#include "memory/pages.h"
+#include "memory/slabs.h"
+
+#define HEAP_MAX_COPY_BYTES (256 << 10)
+#define HEAP_MAX_ALIASES 256
+
+static PyObject *heap_layouts;
+static size_t heap_hits, heap_misses; /* blocks that were moved, and that were not */
+
+/* Return a borrowed reference to the part at an offset of a layout, or NULL. */
+static PyObject *
+heap_get_part(PyObject *object, size_t offset)
+{
+    uintptr_t word = *(uintptr_t *)((char *)object + (offset & ~1));
+    return (word & 1) == (offset & 1) ? (PyObject *)(word & ~(uintptr_t)1) : NULL;
+}
+
+static void
+heap_set_part(PyObject *object, size_t offset, PyObject *part)
+{
+    *(uintptr_t *)((char *)object + (offset & ~1)) = (uintptr_t)part | (offset & 1);
+}
+
+/* Return a bitwise copy of an object of fixed size, which the collector ignores, or NULL with an
+   exception set. Only one of the two may release what they refer to. */
+static PyObject *
+heap_duplicate(PyObject *object)
+{
+    PyObject *other = Py_TYPE(object)->tp_alloc(Py_TYPE(object), 0);
+    if (other != NULL && PyObject_IS_GC(other))
+        PyObject_GC_UnTrack(other);
+    if (other != NULL)
+        memcpy(other + 1, object + 1, Py_TYPE(object)->tp_basicsize - sizeof *object);
+    return other;
+}
+
+/* Free an object, but nothing that it refers to. */
+static void
+heap_discard(PyObject *object)
+{
+    PyTypeObject *type = Py_TYPE(object);
+    if (PyObject_IS_GC(object))
+        PyObject_GC_UnTrack(object);
+    type->tp_free(object);
+    if (type->tp_flags & Py_TPFLAGS_HEAPTYPE)
+        Py_DECREF(type);
+}
+
+/* Moving. */
+
+static int
+heap_is_sparse(const void *address)
+{
+    int is_sparse = slabs_is_sparse(address);
+    ++*(is_sparse ? &heap_hits : &heap_misses);
+    return is_sparse;
+}
+
+static void *
+heap_move_block(void *block, size_t size)
+{
+    void *other = block != NULL && heap_is_sparse(block) ? PyObject_Malloc(size) : NULL;
+    if (other == NULL)
+        return block;
+    memcpy(other, block, size);
+    PyObject_Free(block);
+    return other;
+}
+
+/* Return the address of an object after moving it, if the caller has its only reference. */
+static PyObject *
+heap_move(PyObject *object)
+{
+    if (Py_REFCNT(object) != 1)
+        return object;
+    if (PyBytes_CheckExact(object))
+        return heap_move_block(object, ALLOC_BYTES_OVERHEAD + Py_SIZE(object));
+    PyListObject *list = (PyListObject *)object;
+    if (PyList_CheckExact(object))
+        list->ob_item = heap_move_block(list->ob_item, list->allocated * sizeof(PyObject *));
+#if PY_VERSION_HEX < 0x030F0000 /* From then on, the buffer is an object. */
+    PyByteArrayObject *array = (PyByteArrayObject *)object;
+    if (PyByteArray_CheckExact(object) && array->ob_start == array->ob_bytes)
+        array->ob_start = array->ob_bytes = heap_move_block(array->ob_bytes, array->ob_alloc);
+#endif
+    if (!PyDict_GetItem(heap_layouts, (PyObject *)Py_TYPE(object)) || !heap_is_sparse(object))
+        return object;
+    PyObject *other =
+        PyLong_CheckExact(object) ? PyNumber_Add(object, Py_False) : heap_duplicate(object);
+    if (other == NULL)
+        return PyErr_Clear(), object;
+    heap_discard(object);
+    return other;
+}
+
+static void
+heap_move_at(const void *address)
+{
+    PyObject *moved = heap_move(py_load_pointer(address));
+    memcpy((void *)address, &moved, sizeof moved);
+}
+
+static PyObject *
+heap_move_part(PyObject *Py_UNUSED(module), PyObject *args)
+{
+    PyObject *owner, *part = NULL;
+    size_t at;
+    if (!PyArg_ParseTuple(args, "On", &owner, &at))
+        return NULL;
+    PyObject *layout = PyDict_GetItem(heap_layouts, (PyObject *)Py_TYPE(owner));
+    if (PyList_CheckExact(owner) && at < (size_t)Py_SIZE(owner))
+        PyList_SET_ITEM(owner, at, part = heap_move(PyList_GET_ITEM(owner, at)));
+    else if (layout != NULL && at < (size_t)Py_SIZE(layout)
+             && (part = heap_get_part(owner, py_bytes_data(layout)[at])) != NULL)
+        heap_set_part(owner, py_bytes_data(layout)[at], part = heap_move(part));
+    return Py_NewRef(part == NULL ? Py_None : part);
+}
+
+/* Copying. */
+
+/* Return a new reference to an object that shares the blocks of a container. The last reference
+   stays here, so that its destructor never runs. */
+static PyObject *
+heap_alias(PyObject *container)
+{
+    static PyObject *aliases[HEAP_MAX_ALIASES];
+    static size_t last;
+    PyObject **alias = &aliases[++last % HEAP_MAX_ALIASES];
+    if (*alias != NULL && Py_REFCNT(*alias) == 1) /* Otherwise it is left until the child exits. */
+        heap_discard(*alias);
+    return Py_XNewRef(*alias = heap_duplicate(container));
+}
+
+/* Return a deep copy, and subtract its size from `*room`. Return NULL, without an exception, as
+   soon as that is negative. */
+static PyObject *
+heap_copy_within(PyObject *object, Py_ssize_t *room)
+{
+    int is_string = PyBytes_CheckExact(object) || PyByteArray_CheckExact(object);
+    *room -= 16 + Py_TYPE(object)->tp_basicsize;
+    *room -= is_string ? Py_SIZE(object) : PyList_CheckExact(object) ? Py_SIZE(object) * 8 : 0;
+    if (*room < 0)
+        return NULL;
+    if (PyBytes_CheckExact(object))
+        return PyBytes_FromStringAndSize(PyBytes_AS_STRING(object), Py_SIZE(object));
+    if (is_string)
+        return PyByteArray_FromStringAndSize(PyByteArray_AS_STRING(object), Py_SIZE(object));
+    if (PyLong_CheckExact(object))
+        return PyNumber_Add(object, Py_False);
+    PyObject *copy, *key, *value;
+    if (PyList_CheckExact(object)) {
+        copy = PyList_New(Py_SIZE(object));
+        for (Py_ssize_t at = 0; copy != NULL && at < Py_SIZE(object); at++)
+            py_list_fill(&copy, at, heap_copy_within(PyList_GET_ITEM(object, at), room));
+        return copy;
+    }
+    if (PyDict_CheckExact(object)) {
+        copy = PyDict_New();
+        for (Py_ssize_t at = 0; copy != NULL && PyDict_Next(object, &at, &key, &value);) {
+            key = heap_copy_within(key, room);
+            value = key == NULL ? NULL : heap_copy_within(value, room);
+            if (value == NULL || PyDict_SetItem(copy, key, value) < 0)
+                Py_CLEAR(copy);
+            Py_XDECREF(key);
+            Py_XDECREF(value);
+        }
+        return copy;
+    }
+    PyObject *layout = PyDict_GetItem(heap_layouts, (PyObject *)Py_TYPE(object));
+    if (layout == NULL)
+        return Py_NewRef(object);
+    if (!(Py_TYPE(object)->tp_flags & Py_TPFLAGS_HEAPTYPE))
+        return heap_alias(object);
+    int is_complete = (copy = heap_duplicate(object)) != NULL;
+    for (Py_ssize_t at = 0; copy != NULL && at < PyBytes_GET_SIZE(layout); at++) {
+        size_t offset = py_bytes_data(layout)[at];
+        if ((value = heap_get_part(object, offset)) == NULL)
+            continue;
+        is_complete = is_complete && (value = heap_copy_within(value, room)) != NULL;
+        heap_set_part(copy, is_complete ? offset : offset & ~1, is_complete ? value : NULL);
+    }
+    if (!is_complete)
+        Py_CLEAR(copy);
+    return copy;
+}
+
+static PyObject *
+heap_copy(PyObject *object)
+{
+    Py_ssize_t room = HEAP_MAX_COPY_BYTES;
+    PyObject *copy = heap_copy_within(object, &room);
+    return copy == NULL && !PyErr_Occurred() ? Py_NewRef(object) : copy;
+}
+
+static PyObject *
+heap_copy_item(PyObject *Py_UNUSED(module), PyObject *args)
+{
+    PyObject *items, *key = Py_None, *value;
+    Py_ssize_t at;
+    if (!PyArg_ParseTuple(args, "On", &items, &at))
+        return NULL;
+    if (PyList_CheckExact(items) && at >= 0 && at < PyList_GET_SIZE(items))
+        value = PyList_GET_ITEM(items, at++);
+    else if (!PyDict_Next(items, &at, &key, &value))
+        Py_RETURN_NONE;
+    key = heap_copy(key);
+    return key == NULL ? NULL : Py_BuildValue("nNN", at, key, heap_copy(value));
+}
+
+/* The module. */
+
+static HeapApi heap_functions = {heap_move_block, heap_move_at, heap_copy, 0};
+
+static PyObject *
+heap_install(PyObject *Py_UNUSED(module), PyObject *Py_UNUSED(ignored))
+{
+    return PyBool_FromLong(slabs_install());
+}
+
+static PyObject *
+heap_measure(PyObject *Py_UNUSED(module), PyObject *Py_UNUSED(ignored))
+{
+    return Py_BuildValue("nnnnn", pages_used_count * PAGES_UNIT_BYTES, slabs_unused_bytes,
+                         pages_dirty_count * PAGES_UNIT_BYTES, heap_hits, heap_misses);
+}
+
+static PyObject *
+heap_release(PyObject *Py_UNUSED(module), PyObject *only_spares)
+{
+    if (only_spares == Py_True)
+        slabs_free_spares();
+    return PyLong_FromSize_t(only_spares == Py_True ? 0 : pages_release_chunk() * PAGES_UNIT_BYTES);
+}
+
+static PyObject *
+heap_enter_fork_child(PyObject *Py_UNUSED(module), PyObject *Py_UNUSED(ignored))
+{
+    heap_functions.is_child = 1;
+    Py_RETURN_NONE;
+}
+
+static PyMethodDef module_functions[] = {
+    PY_METHOD("install", heap_install, METH_NOARGS),
+    PY_METHOD("measure", heap_measure, METH_NOARGS),
+    PY_METHOD("release", heap_release, METH_O),
+    PY_METHOD("enter_fork_child", heap_enter_fork_child, METH_NOARGS),
+    PY_METHOD("move_part", heap_move_part, METH_VARARGS),
+    PY_METHOD("copy_item", heap_copy_item, METH_VARARGS),
+    {0},
+};
+
+static PyModuleDef module_definition = {
+    PyModuleDef_HEAD_INIT,
+    .m_name = HEAP_MODULE,
+    .m_size = -1,
+    .m_methods = module_functions,
+};
+
+PyMODINIT_FUNC
+PyInit_heap(void)
+{
+    PyObject *capsule = PyCapsule_New(&heap_functions, HEAP_MODULE ".api", NULL);
+    PyObject *module = capsule == NULL ? NULL : PyModule_Create(&module_definition);
+    if (module != NULL
+        && (PyModule_AddObjectRef(module, "api", capsule) < 0
+            || PyModule_AddObjectRef(module, "layouts", heap_layouts = PyDict_New()) < 0))
+        Py_CLEAR(module);
+    Py_XDECREF(capsule);
+    return module;
+}

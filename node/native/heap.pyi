@@ -1,0 +1,50 @@
+"""The server's allocator (memory/slabs.h), and moving and copying objects (heap.c).
+
+Use it through node/system/heap.py, which has the fallbacks. All sizes are in bytes.
+"""
+
+from typing import Any
+
+layouts: dict[type, bytes]
+"""The classes whose instances may be moved and copied, each with its *layout*.
+
+A layout has the offset of every reference in an instance. For an int attribute of a compiled class,
+which is a reference only if its lowest bit is set, it has the offset plus 1. Built-in types and
+the containers have empty layouts. A wrong layout corrupts memory: see node/keyspace/layouts.py.
+"""
+
+def install() -> bool:
+    """Allocate Python's objects in slabs from now on. Return False if there is no address space."""
+
+def measure() -> tuple[int, int, int, int, int]:
+    """Return the size of all slabs, of the free blocks in them, and of the dirty free pages.
+
+    Two counters follow: the blocks that were moved, and those that were visited but not moved.
+    """
+
+def release(only_spares: bool, /) -> int:
+    """Return up to 2 MB of dirty pages to the system, and return their size; 0 if none are left.
+
+    With ``only_spares``, instead free the empty slab that each size of block keeps in reserve.
+    """
+
+def enter_fork_child() -> None:
+    """Make all extensions return copies of stored strings, and of the values in a table's rows.
+
+    Returning a stored object would write to its reference count, and so cause copy-on-write.
+    """
+
+def move_part(owner: object, at: int, /) -> object:
+    """Move an item of a list, or the part at an index of the owner's layout, and return it.
+
+    It is moved only if it lies in a sparse slab and nothing else refers to it. The array of a list
+    and the buffer of a bytearray are moved with them. Return None if there is no such object.
+    """
+
+def copy_item(items: list[Any] | dict[Any, Any], at: int, /) -> tuple[int, Any, Any] | None:
+    """Return the next position and read-only copies of the key and the value at a position.
+
+    Positions start at 0, and the result is None at the end. The keys of a list are None. Nothing
+    is written to the originals, except to one of more than 256 kB, which is returned itself. The
+    copy of a container shares its blocks, so the originals must not change any more.
+    """

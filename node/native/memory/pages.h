@@ -1,0 +1,38 @@
+/* Runs of 4 kB pages from one reserved range of addresses, and their return to the system.
+
+       | chunk 0: 512 pages      | chunk 1                 | ... | not committed yet ...
+       | run | free | run        | run        | dirty | run |
+
+   A free page is *dirty* until it is released. The lowest run that fits is taken, so the end of the
+   range empties first. A binary tree over the bitmap of free pages finds it.
+
+   Chunks are huge pages (huge_pages.h), except the first few, so that a small server stays small,
+   and except those with released pages, which the kernel would otherwise fill again. */
+
+#ifndef SENTRIO_MEMORY_PAGES_H
+#define SENTRIO_MEMORY_PAGES_H
+
+#include "base/platform.h"
+
+#define PAGES_UNIT_BYTES ((size_t)4096)
+
+extern char *pages_base;
+extern size_t pages_range_bytes; /* 0 before pages_init() */
+extern size_t pages_used_count, pages_dirty_count;
+
+/* Map zeroed memory that takes space only where it is written. Return NULL on failure. */
+void *pages_map_table(size_t size);
+
+/* Reserve the range. Return 0 on failure. No function here sets an exception. */
+int pages_init(void);
+
+/* Return the address of `count` consecutive pages, or NULL if out of memory. */
+char *pages_alloc(size_t count);
+
+/* Free a run. Its pages become dirty. */
+void pages_free(char *run, size_t count);
+
+/* Release the free pages of the last chunk that has dirty ones. Return how many were dirty. */
+size_t pages_release_chunk(void);
+
+#endif

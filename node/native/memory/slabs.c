@@ -1,0 +1,255 @@
+#include "memory/slabs.h"
+
+#include "memory/pages.h"
+
+#define SLABS_CLASS_COUNT 128
+#define SLABS_MAX_CLASS_BYTES 32768
+#define SLABS_MAX_BLOCK_BYTES ((size_t)4 << 20)
+#define SLABS_MIN_PAGES 4
+
+typedef struct Slab {
+    _Alignas(16) void *free;      /* a list of free blocks, each pointing to the next */
+    struct Slab *next, *previous; /* in the ring of its class; `next` is NULL outside it */
+    uint32_t block_size, page_count;
+    uint32_t used, listed, capacity; /* blocks. The first `listed` have been put into `free`. */
+} Slab;
+
+typedef struct {
+    Slab ring;   /* heads all slabs with free blocks, and has the sizes of a new one */
+    Slab *spare; /* the last slab that became empty, or NULL */
+} SlabsClass;
+
+size_t slabs_unused_bytes;
+static SlabsClass slabs_classes[SLABS_CLASS_COUNT];
+static uint8_t slabs_class_indexes[SLABS_MAX_CLASS_BYTES / 16];
+static uint8_t
+    *slabs_page_offsets; /* for each page in which a block starts, its index in the slab */
+static PyMemAllocatorEx slabs_previous[2];
+
+static inline SlabsClass *
+slabs_class_of(size_t size)
+{
+    return &slabs_classes[slabs_class_indexes[(size - 1) / 16]];
+}
+
+/* Return the slab of a block, or NULL if the block is not ours. */
+static inline Slab *
+slabs_find(const void *block)
+{
+    size_t offset = (uintptr_t)block - (uintptr_t)pages_base, page = offset / PAGES_UNIT_BYTES;
+    if (UNLIKELY(offset >= pages_range_bytes))
+        return NULL;
+    return (Slab *)(pages_base + (page - slabs_page_offsets[page]) * PAGES_UNIT_BYTES);
+}
+
+static void
+slabs_link(Slab *slab, Slab *ring)
+{
+    slab->previous = ring;
+    slab->next = ring->next;
+    ring->next = slab->next->previous = slab;
+}
+
+static void
+slabs_unlink(Slab *slab)
+{
+    slab->previous->next = slab->next;
+    slab->next->previous = slab->previous;
+    slab->next = NULL;
+}
+
+/* Return a slab with this header, or NULL if out of memory. */
+static Slab *
+slabs_create(Slab header)
+{
+    Slab *slab = (Slab *)pages_alloc(header.page_count);
+    if (slab == NULL)
+        return NULL;
+    *slab = header;
+    uint8_t *offsets = slabs_page_offsets + ((char *)slab - pages_base) / PAGES_UNIT_BYTES;
+    for (size_t at = 0; at < (header.block_size > SLABS_MAX_CLASS_BYTES ? 1 : header.page_count);
+         at++)
+        offsets[at] = at;
+    return slab;
+}
+
+/* Give the first slab of a class a list of free blocks. Return 0 if out of memory. */
+static int
+slabs_refill(Slab *ring)
+{
+    while (ring->next != ring && ring->next->used == ring->next->capacity)
+        slabs_unlink(ring->next);
+    Slab *slab = ring->next;
+    if (slab == ring) {
+        if ((slab = slabs_create(*ring)) == NULL)
+            return 0;
+        slabs_link(slab, ring);
+        slabs_unused_bytes += slab->capacity * slab->block_size;
+    }
+    if (slab->free == NULL) { /* List about a page, so that the others stay untouched. */
+        size_t count =
+            Py_MIN(PAGES_UNIT_BYTES / slab->block_size + 1, slab->capacity - slab->listed);
+        char *block = slab->free = (char *)(slab + 1) + slab->listed * slab->block_size;
+        for (slab->listed += count; count--; block += slab->block_size)
+            *(void **)block = count ? block + slab->block_size : NULL;
+    }
+    return 1;
+}
+
+static void *slabs_malloc(void *context, size_t size);
+
+static __attribute__((noinline)) void *
+slabs_malloc_slowly(PyMemAllocatorEx *previous, size_t size)
+{
+    if (size <= SLABS_MAX_CLASS_BYTES) {
+        if (!size || slabs_refill(&slabs_class_of(size)->ring))
+            return slabs_malloc(previous, Py_MAX(size, 1));
+    } else if (size <= SLABS_MAX_BLOCK_BYTES) {
+        size_t pages = (sizeof(Slab) + size - 1) / PAGES_UNIT_BYTES + 1;
+        Slab *slab = slabs_create((Slab){.block_size = pages * PAGES_UNIT_BYTES - sizeof(Slab),
+                                         .page_count = pages,
+                                         .used = 1,
+                                         .capacity = 1});
+        if (slab != NULL)
+            return slab + 1;
+    }
+    return previous->malloc(previous->ctx, size);
+}
+
+static void *
+slabs_malloc(void *context, size_t size)
+{
+    Slab *slab;
+    if (UNLIKELY(size - 1 >= SLABS_MAX_CLASS_BYTES
+                 || (slab = slabs_class_of(size)->ring.next)->free == NULL))
+        return slabs_malloc_slowly(context, size);
+    void *block = slab->free;
+    slab->free = *(void **)block;
+    slab->used++;
+    slabs_unused_bytes -= slab->block_size;
+    return block;
+}
+
+/* Make a slab, or NULL, the spare of its class, and free the former one if it is still empty. */
+static void
+slabs_replace_spare(SlabsClass *class, Slab *slab)
+{
+    Slab *former = class->spare;
+    class->spare = slab;
+    if (former != NULL && former != slab && !former->used) {
+        slabs_unlink(former);
+        slabs_unused_bytes -= former->capacity * former->block_size;
+        pages_free((char *)former, former->page_count);
+    }
+}
+
+/* Finish freeing a block whose slab was full or is now empty. */
+static __attribute__((noinline)) void
+slabs_update(Slab *slab)
+{
+    if (slab->block_size > SLABS_MAX_CLASS_BYTES) {
+        slabs_unused_bytes -= slab->block_size;
+        pages_free((char *)slab, slab->page_count);
+        return;
+    }
+    SlabsClass *class = slabs_class_of(slab->block_size);
+    if (slab->next == NULL)
+        slabs_link(slab, &class->ring); /* first, since the block is in the processor's cache */
+    if (!slab->used)
+        slabs_replace_spare(class, slab);
+}
+
+static void
+slabs_free(void *context, void *block)
+{
+    PyMemAllocatorEx *previous = context;
+    Slab *slab = slabs_find(block);
+    if (slab == NULL) {
+        previous->free(previous->ctx, block);
+        return;
+    }
+    assert(slab->used > 0 && ((char *)block - (char *)(slab + 1)) % slab->block_size == 0);
+    *(void **)block = slab->free;
+    slab->free = block;
+    slabs_unused_bytes += slab->block_size;
+    if (UNLIKELY(!--slab->used || slab->next == NULL))
+        slabs_update(slab);
+}
+
+static void *
+slabs_calloc(void *context, size_t count, size_t size)
+{
+    PyMemAllocatorEx *previous = context;
+    if (count * size > SLABS_MAX_BLOCK_BYTES) /* Python has checked for overflow. */
+        return previous->calloc(previous->ctx, count, size);
+    void *block = slabs_malloc(context, count * size);
+    return block == NULL ? NULL : memset(block, 0, count * size);
+}
+
+static void *
+slabs_realloc(void *context, void *block, size_t size)
+{
+    PyMemAllocatorEx *previous = context;
+    if (block == NULL)
+        return slabs_malloc(context, size);
+    const Slab *slab = slabs_find(block);
+    if (slab == NULL)
+        return previous->realloc(previous->ctx, block, size);
+    if (size <= slab->block_size && slab->block_size - size < 16 + slab->block_size / 8)
+        return block;
+    void *other = slabs_malloc(context, size);
+    if (other == NULL)
+        return size <= slab->block_size ? block : NULL;
+    memcpy(other, block, Py_MIN(size, slab->block_size));
+    slabs_free(context, block);
+    return other;
+}
+
+int
+slabs_install(void)
+{
+    if (slabs_page_offsets != NULL)
+        return 1;
+    if (!pages_init()
+        || !(slabs_page_offsets = pages_map_table(pages_range_bytes / PAGES_UNIT_BYTES)))
+        return 0;
+    for (size_t index = 0, size = 0; index < SLABS_CLASS_COUNT; index++) {
+        size_t step = (size_t)16 << (index < 32 ? 0 : index / 16 - 1), pages = SLABS_MIN_PAGES;
+        memset(slabs_class_indexes + size / 16, index, step / 16);
+        size += step;
+        /* Find a length of which less than 2% is too short for another block. */
+        while ((pages * PAGES_UNIT_BYTES - sizeof(Slab)) % size > pages * PAGES_UNIT_BYTES / 50)
+            pages++;
+        assert(pages <= UINT8_MAX);
+        Slab *ring = &slabs_classes[index].ring;
+        *ring = (Slab){.next = ring,
+                       .previous = ring,
+                       .block_size = size,
+                       .page_count = pages,
+                       .capacity = (pages * PAGES_UNIT_BYTES - sizeof(Slab)) / size};
+    }
+    for (int at = 0; at < 2; at++) {
+        PyMemAllocatorDomain domain = at ? PYMEM_DOMAIN_OBJ : PYMEM_DOMAIN_MEM;
+        PyMem_GetAllocator(domain, &slabs_previous[at]);
+        PyMem_SetAllocator(domain, &(PyMemAllocatorEx){&slabs_previous[at], slabs_malloc,
+                                                       slabs_calloc, slabs_realloc, slabs_free});
+    }
+    return 1;
+}
+
+int
+slabs_is_sparse(const void *address)
+{
+    const Slab *slab = slabs_find(address);
+    if (slab == NULL)
+        return slabs_page_offsets == NULL;
+    return (slab->capacity - slab->used) * 16 > slab->capacity
+           && slab != slabs_class_of(slab->block_size)->ring.next;
+}
+
+void
+slabs_free_spares(void)
+{
+    for (size_t index = 0; index < SLABS_CLASS_COUNT; index++)
+        slabs_replace_spare(&slabs_classes[index], NULL);
+}

@@ -1,0 +1,29 @@
+/* The allocator for Python's objects and our containers. Unlike Python's and the C library's, it
+   can tell which blocks keep pages from being returned to the system.
+
+       slab:   | header | block | free block | block | never used ... |      a run of pages
+   (pages.h)
+
+   The blocks of a slab have one of 128 sizes: the multiples of 16 up to 512 bytes, and then 16
+   sizes for each doubling. A block of more than 32 kB is a slab of its own. Blocks of more than
+   4 MB, and those that existed before, belong to the previous allocator. Callers hold the GIL. */
+
+#ifndef SENTRIO_MEMORY_SLABS_H
+#define SENTRIO_MEMORY_SLABS_H
+
+#include "base/platform.h"
+
+extern size_t slabs_unused_bytes; /* of all free blocks */
+
+/* Serve PyMem_Malloc() and PyObject_Malloc() from now on. Return 0 if there is no address space. */
+int slabs_install(void);
+
+/* Return whether an address lies in a slab that has more than a sixteenth free, other than the one
+   that is being filled. If all such blocks are reallocated, the slabs end up full or empty.
+   Without slabs_install(), as under the sanitizers, this is true of every address. */
+int slabs_is_sparse(const void *address);
+
+/* Free the empty slab that each size keeps for its next block. */
+void slabs_free_spares(void);
+
+#endif

@@ -1,0 +1,72 @@
+"""Returns free pages to the system in the background.
+
+Pages that are freed stay resident at first, since the next request often needs them again, and the
+kernel would have to zero them. What two ticks in a row have found unused is released.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.system.heap import free_spare_slabs, measure_heap, release_pages
+from sentrio.node.system.usage import release_memory
+
+if TYPE_CHECKING:
+    from sentrio.node.server.server import Server
+
+SLICE_NS: Final = 500_000
+MIN_GROWTH_BYTES: Final = 1 << 16  # of the heap between two ticks, to count as growing
+# This much stays resident while requests take and free pages, as large ones do, and otherwise.
+BUSY_RETAINED_BYTES: Final = 8 << 20
+MIN_RETAINED_BYTES: Final = 1 << 19
+# So does this share of the heap. Releasing a part of a huge page splits it, which is not worthwhile
+# for a few pages.
+RETAINED_SHARE: Final = 1 / 64
+
+
+class PageRelease(Component):
+    """The task that releases the allocator's dirty pages."""
+
+    def __init__(self, server: Server) -> None:
+        super().__init__(server.engine)
+        self._last = measure_heap()  # at the last tick
+        self._last_excess = 0  # how many of its dirty bytes were more than is retained
+        self._due_bytes = 0
+        self._due = trio.Event()
+
+    def tick(self, now_ns: int) -> None:
+        usage = measure_heap()
+        if usage.active > self._last.active + MIN_GROWTH_BYTES:
+            free_spare_slabs()  # An array that grows leaves one behind in each size.
+        # What defragmentation frees lies between other slabs, and seldom fits the next request.
+        has_moved = usage.hits != self._last.hits
+        is_busy = usage.dirty != self._last.dirty and not has_moved
+        floor = BUSY_RETAINED_BYTES if is_busy else MIN_RETAINED_BYTES
+        excess = usage.dirty - max(floor, int(usage.active * RETAINED_SHARE))
+        if self.engine.keyspace.is_shared:
+            excess = 0  # Releasing a page that a child shares would free nothing.
+        self._due_bytes = excess if has_moved else min(excess, self._last_excess)
+        self._last = usage
+        self._last_excess = excess
+        if self._due_bytes > 0:
+            self._due.set()
+
+    def idle_time(self) -> float:
+        return 0.0 if self._last_excess > 0 else MAX_IDLE_SECONDS
+
+    async def run(self) -> None:
+        clock = self.engine.clock
+        while True:
+            await self._due.wait()
+            is_large = self._due_bytes > BUSY_RETAINED_BYTES
+            while self._due_bytes > 0:
+                until = clock.monotonic_ns() + SLICE_NS
+                while self._due_bytes > 0 and clock.monotonic_ns() < until:
+                    self._due_bytes -= release_pages() or self._due_bytes
+                await trio.lowlevel.checkpoint()
+            if is_large:
+                release_memory()  # The arrays of key tables are in the C library's heap.
+            self._due = trio.Event()
