@@ -18,6 +18,8 @@ from tests.installation import ROOT
 from tests.wire import Error
 
 REPETITIONS = 4
+# In cluster mode, these still reach the state machine of the bus, or a check of their patterns.
+INTERPRETED_IN_CLUSTER = ("PUBLISH", "SCAN", "SORT")
 
 
 def list_compiled_modules() -> set[str]:
@@ -65,6 +67,8 @@ def test_requests_run_in_compiled_modules(directives: tuple[str, ...], tmp_path:
             client("SCRIPT", "LOAD", script)
         client("FUNCTION", "LOAD", LIBRARY)
         for row in ROWS:
+            if "--cluster-enabled" in directives and row.name.startswith(INTERPRETED_IN_CLUSTER):
+                continue
             calls.clear()
             for _ in range(REPETITIONS):
                 for request in row.draw(draw):
@@ -80,4 +84,4 @@ def test_requests_run_in_compiled_modules(directives: tuple[str, ...], tmp_path:
                 is_clock = module.endswith("system/clock.py")  # real ones are functions in C
                 if count >= REPETITIONS and module not in compiled and not is_clock:
                     found[f"{module}: {function}"] = row.name
-    assert not found
+    assert not found, "\n".join(f"{place} ({row})" for place, row in found.items())

@@ -39,13 +39,13 @@ def draw_request(draws: random.Random, step: int) -> list[Argument]:
     requests: dict[str, list[list[Argument]]] = {
         "string": [["SET", key, text], ["SET", key, text, "EX", 1000 + step], ["DEL", key]],
         "appended": [["APPEND", key, text]],
-        "hash": [["HSET", key, name, text]] * 5 + [["HDEL", key, name]],
+        "hash": [["HSET", key, name, text], ["HDEL", key, name]],
         "timed": [["HSETEX", key, "EX", 1000 + step, "FIELDS", 1, name, text]],
-        "set": [["SADD", key, name]] * 5 + [["SREM", key, name]],
-        "zset": [["ZADD", key, step % 97, name, step, text]] * 5 + [["ZREM", key, name]],
+        "set": [["SADD", key, name], ["SREM", key, name]],
+        "zset": [["ZADD", key, step % 97, name, step, text], ["ZREM", key, name]],
         "list": [["RPUSH", key, text], ["LPUSH", key, name, text], ["RPOP", key]],
         "stream": [
-            *[["XADD", key, f"{2**40 + step}-0", "field", text]] * 4,
+            ["XADD", key, f"{2**40 + step}-0", "field", text],
             ["XADD", key, f"{2**40 + step}-{2**63}", "field", text],
             ["XIDMPRECORD", key, consumer, name, entry],
             ["XGROUP", "CREATE", key, "group", 0, "MKSTREAM"],
@@ -55,7 +55,8 @@ def draw_request(draws: random.Random, step: int) -> list[Argument]:
             ["XDEL", key, entry],
         ],
     }
-    return draws.choice(requests[kind])
+    # The first request of each kind adds data, and is the most frequent.
+    return draws.choice([requests[kind][0]] * 4 + requests[kind])
 
 
 def dump_all(client: LocalClient) -> dict[bytes, tuple[Reply, ...]]:

@@ -595,7 +595,7 @@ machine_run(Machine *self, PyObject *const *args, Py_ssize_t nargs)
         self->result = PyErr_Occurred() ? NULL : machine_pop_failure(L);
     }
     lua_settop(L, top);
-    lua_sethook(L, NULL, 0, 0);  /* lupa runs Lua without holding the lock */
+    lua_sethook(L, NULL, 0, 0); /* lupa runs Lua without holding the lock */
     /* Restarting also makes the collector take a step, which costs as much as a short script. */
     if (self->may_have_stopped)
         lua_gc(L, LUA_GCRESTART, 0);

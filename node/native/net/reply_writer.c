@@ -20,8 +20,8 @@ reply_measure(PyObject *items, int is_resp3, int depth)
             int overflow;
             int64_t number = PyLong_AsLongLongAndOverflow(item, &overflow);
             if (!overflow)
-                more = number < 0 ? resp_header_size(-(uint64_t)number) + 1
-                                  : resp_header_size(number);
+                more =
+                    number < 0 ? resp_header_size(-(uint64_t)number) + 1 : resp_header_size(number);
         } else if (item == Py_None) {
             more = is_resp3 ? 3 : 5;
         } else if (PyList_CheckExact(item) && depth < REPLY_MAX_DEPTH) {
