@@ -660,11 +660,13 @@ machine_open(lua_State *L)
 {
     machine_last_opened = L;
     lua_getfield(L, LUA_GLOBALSINDEX, "collectgarbage");
-    machine_lua_collectgarbage = lua_tocfunction(L, -1);
-    assert(machine_lua_collectgarbage && machine_lua_collectgarbage != machine_collectgarbage);
+    lua_CFunction original = lua_tocfunction(L, -1);
     lua_pop(L, 1);
-    lua_pushcclosure(L, machine_collectgarbage, 0);
-    lua_setfield(L, LUA_GLOBALSINDEX, "collectgarbage");
+    if (original != NULL && original != machine_collectgarbage) { /* not if it is opened again */
+        machine_lua_collectgarbage = original;
+        lua_pushcclosure(L, machine_collectgarbage, 0);
+        lua_setfield(L, LUA_GLOBALSINDEX, "collectgarbage");
+    }
     lua_createtable(L, 0, 3);
     lua_createtable(L, 0, 24);
     lua_pushvalue(L, -1);
