@@ -189,6 +189,8 @@ def test_every_directive_takes_and_refuses_the_same(
         known = pairs(theirs("CONFIG", "GET", "*")).keys() - UNTRIED - STRICTER
         for name in (each.name for each in make_config().directives() if each.name in known):
             before = pairs(theirs("CONFIG", "GET", name))[name]
+            if name in OWN_DEFAULTS:
+                assert ours("CONFIG", "SET", name, before) == OK
             for probe in PROBES:
                 if (name, probe) in EXCEPTIONS:
                     continue
