@@ -158,7 +158,7 @@ def timeout_ms(argument: bytes, now: int = 0) -> int:
     >>> timeout_ms(b"0.1"), timeout_ms(b"0.0001")
     (100, 1)
     """
-    if len(argument) < 10 and is_integer(argument) and argument[0] != 45:
+    if len(argument) < 10 and is_integer(argument) and argument[0] != 45:  # not negative
         return to_integer(argument) * 1000
     number = parse_long_double(argument)
     if number is None:

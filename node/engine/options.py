@@ -134,7 +134,7 @@ def scan_cursor(argument: bytes) -> int:
 
     Like Redis, call this before the key is looked up, and ``scan_options`` afterwards.
     """
-    if is_integer(argument) and argument[0] != 45:
+    if is_integer(argument) and argument[0] != 45:  # not negative
         return to_integer(argument)
     text = cut_at_nul(argument)
     if not text:

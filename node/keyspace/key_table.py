@@ -16,7 +16,6 @@ from sentrio.node.structures.collection import Collection, Packable, Value, meas
 from sentrio.node.structures.packer import Packer
 from sentrio.node.structures.table import Table, scan_buckets
 from sentrio.node.system.compilation import USE_C
-from sentrio.node.system.heap import copy_on_read
 
 if TYPE_CHECKING:
     from sentrio.node.native.key_table import Entry, KeyInfo, KeyTable, Row
@@ -286,11 +285,6 @@ def _key_info(entry: PlainEntry) -> KeyInfo:
 
 def _ignore_shared(is_shared: bool) -> None:
     """Do nothing: reading an object writes to its memory anyway."""
-
-
-def enter_fork_child() -> None:
-    """Make tables and containers return copies of what they store. Call this in a forked child."""
-    copy_on_read()
 
 
 def _sum_memory(tables: list[KeyTable]) -> int:

@@ -10,7 +10,8 @@ layouts: dict[type, bytes]
 
 A layout has the offset of every reference in an instance. For an int attribute of a compiled class,
 which is a reference only if its lowest bit is set, it has the offset plus 1. Built-in types and
-the containers have empty layouts. A wrong layout corrupts memory: see node/keyspace/layouts.py.
+the containers have empty layouts. A wrong layout corrupts memory.
+See node/services/memory/layouts.py.
 """
 
 def install() -> bool:

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final, NoReturn
 
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
-from sentrio.node.keyspace.key_table import enter_fork_child
+from sentrio.node.system.heap import copy_on_read
 from sentrio.node.system.log import NOTICE, ROLE_STARTING, VERBOSE
 from sentrio.node.system.scheduling import Scheduling
 from sentrio.node.system.usage import private_dirty
@@ -247,7 +247,7 @@ class ForkChild(Component):
             self.processed = 0
             self._pipe = pipe
             self._report_ns = self._clock.monotonic_ns() + REPORT_INTERVAL_NS
-            enter_fork_child()
+            copy_on_read()
             for close in self.after_fork:
                 close()
             work()

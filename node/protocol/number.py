@@ -185,7 +185,7 @@ def parse_bound(text: bytes) -> tuple[float, bool] | None:
     white space is allowed, an empty text is zero, and a number out of a double's range becomes
     infinite or zero.
     """
-    exclusive = len(text) > 0 and text[0] == 40
+    exclusive = len(text) > 0 and text[0] == 40  # "("
     if exclusive:
         text = text[1:]
     number = _parse_decimal(text)

@@ -234,7 +234,9 @@ def test_a_read_ends_with_its_client(node: ServerProcess) -> None:
     wait_without_children(node)
     with Client(node) as client:
         freeze(node, client)
-        time.sleep(2 * MAX_HALF_CLOSE_DELAY_MS / 1000)  # the time is what the server goes by
+        # Only its delay tells a disconnection from a half-close, so there is nothing to poll.
+        time.sleep(2 * MAX_HALF_CLOSE_DELAY_MS / 1000)
+    wait_without_children(node)
 
 
 def test_a_client_that_closes_its_side_at_once_gets_its_reply(node: ServerProcess) -> None:

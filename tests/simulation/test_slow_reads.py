@@ -64,7 +64,7 @@ def test_no_client_reads_what_can_be_rolled_back() -> None:
         assert isinstance(replies[0], ErrorReply)
         assert replies[1] == b"next"
         assert read_statistics(scene)["total_slow_reads"] == 2
-        # Nobody claims the reply whose ticket has been replaced by an error.
+        # The router got an error instead of its ticket, so the unclaimed read must end by itself.
         await scene.cluster.wait_until(lambda: not read_statistics(scene)["slow_read_children"])
 
     play_slowly(scenario, 0.001)

@@ -19,10 +19,10 @@ from typing import TYPE_CHECKING, Final, NoReturn, Protocol
 
 import trio
 
-from sentrio.node.keyspace.key_table import enter_fork_child
 from sentrio.node.server.oom_score import MAX_SCORE
 from sentrio.node.services.slow_reads.execution import Report, Work
 from sentrio.node.system.files import PIPE_SIZE, SYSTEM_FILES
+from sentrio.node.system.heap import copy_on_read
 from sentrio.node.system.parent import die_with_parent
 from sentrio.node.system.poller import READABLE
 from sentrio.node.system.scheduling import Scheduling
@@ -134,7 +134,7 @@ def _run(work: Work, parent: int, reply: int, report: int) -> NoReturn:
         Scheduling().set_batch_policy(True)
         with contextlib.suppress(OSError):  # if memory runs out, the kernel takes the child first
             Path("/proc/self/oom_score_adj").write_bytes(b"%d" % MAX_SCORE)
-        enter_fork_child()
+        copy_on_read()
         if os.getppid() == parent:
             result = work(partial(SYSTEM_FILES.write_all, reply))
             os.write(report, marshal.dumps(tuple(result)))

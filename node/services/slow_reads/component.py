@@ -65,7 +65,7 @@ class SlowReads(Component):
         self._max_children = 0
         self._max_memory = 0
         self._running: dict[Relay, None] = {}
-        self._tickets: dict[bytes, Relay] = {}  # of the running reads that nobody has claimed yet
+        self._tickets: dict[bytes, Relay] = {}  # the running reads that no proxy has claimed yet
         # The reads without a child, in order, each with whether CLIENT CACHING applies to it.
         self._waiting: dict[Wait, bool] = {}
         self._exiting: list[ReadChild] = []
@@ -112,7 +112,7 @@ class SlowReads(Component):
         engine = self.engine
         if session.reply_mode:
             engine.offloading.count_call(session, command, argv, 0, STREAMED)
-            return STREAMED  # nobody would get the result
+            return STREAMED  # CLIENT REPLY has turned the reply off
         is_next = session.blocked is not None or not self._waiting
         if len(self._running) >= self._max_children or not is_next:
             return self._delay(session, command, argv)

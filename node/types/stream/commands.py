@@ -99,9 +99,6 @@ def range_end(argument: bytes) -> int:
     return stream_id(argument, MAX_UINT64)
 
 
-# Precomputed RESP headers, to minimize the number of writes per entry.
-
-
 def encode_entries(entries: list[StreamEntry]) -> Encoded:
     """Encode an array of entries. The bytes are the same in RESP2 and RESP3."""
     return Encoded(encode([_describe(entry) for entry in entries], 2))
