@@ -20,8 +20,16 @@ V = TypeVar("V")
 
 _ALLOCATOR: Final = os.environ.get("PYTHONMALLOC", "")
 
+# Moving relies on the fields of bytes, bytearray, int, list and dict, which any version may change.
+# Raise this when tests/*/test_defragmentation.py pass there, compiled and interpreted.
+MAX_PYTHON_VERSION: Final = (3, 14)
+
 CAN_MOVE: Final = (
-    USE_C and not sys.abiflags and not sys.flags.dev_mode and "debug" not in _ALLOCATOR
+    USE_C
+    and sys.version_info[:2] <= MAX_PYTHON_VERSION
+    and not sys.abiflags
+    and not sys.flags.dev_mode
+    and "debug" not in _ALLOCATOR
 )
 """Whether data can be moved. Debug hooks and free-threaded builds keep a state per block."""
 

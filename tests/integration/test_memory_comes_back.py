@@ -15,14 +15,14 @@ from bench.fragmentation import (
     ObservedServer,
     observe,
 )
-from sentrio.node.system.compilation import USE_C
+from sentrio.node.system.heap import CAN_MOVE
 from sentrio.testing import wait_until
 from tests.servers import node_command
 from tests.suites import long
 from tests.wire import OK, Client
 
 pytestmark = pytest.mark.skipif(
-    not USE_C or sys.platform != "linux", reason="needs the C extensions and /proc"
+    not CAN_MOVE or sys.platform != "linux", reason="needs the slab allocator and /proc"
 )
 
 DATA_BYTES = 40 * MEGABYTE

@@ -19,10 +19,13 @@ from sentrio.node.services.memory import defragmentation, page_release
 from sentrio.node.services.memory.defragmentation import Defragmentation
 from sentrio.node.services.memory.layouts import find_layout
 from sentrio.node.services.memory.page_release import PageRelease
-from sentrio.node.system.heap import HeapUsage, copy_on_read, measure_heap
+from sentrio.node.system.compilation import USE_C
+from sentrio.node.system.heap import CAN_MOVE, HeapUsage, copy_on_read, measure_heap
 from sentrio.node.types.stream.value import Stream
 from tests.inprocess import LocalClient, LocalServer
 from tests.wire import OK, Argument, Error, Reply
+
+pytestmark = pytest.mark.skipif(USE_C and not CAN_MOVE, reason="this Python cannot move data")
 
 MEGABYTE = 1 << 20
 KINDS = ("string", "appended", "hash", "timed", "set", "zset", "list", "stream")

@@ -17,10 +17,9 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 SLICE_NS: Final = 700_000
-# Elements freed between two readings of the clock. Python returns memory to the operating system in
-# arenas of one mebibyte, each when its last object is freed. The last few of many objects that were
-# allocated together are often each the last one of an arena, and then take as long to free as
-# hundreds of others.
+# Elements freed between two readings of the clock. Some take as long as hundreds of others, since
+# freeing them unmaps memory: a block of several megabytes or, without the C extensions, the last
+# object in one of Python's arenas.
 MIN_BATCH_SIZE: Final = 4
 MAX_BATCH_SIZE: Final = 256
 SLOW_BATCH_NS: Final = 150_000
