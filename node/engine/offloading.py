@@ -11,7 +11,8 @@ engine passes the request to an :class:`Offloader`. Its child runs the same hand
 data of the same instant. There the call returns True, and the handler may return a
 :class:`BatchedArray` instead of building the whole reply.
 
-Only a client's own request is offloaded. Transactions and scripts need the result at once.
+Only a client's own request is offloaded. Transactions and scripts need the result at once. But a
+router executes a read of several slots in steps, and marks those (:meth:`Offloading.run_step`).
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ STREAMED: Final = Encoded(b"")
 
 
 class SlowRead(Exception):
-    """Ends a handler whose request is to be offloaded. Only the engine catches it."""
+    """Ends a handler whose request is to be offloaded. Handlers must not catch it."""
 
 
 class BatchedArray:
@@ -74,6 +75,17 @@ class Offloader(Protocol):
         """Take over a request. Return its reply, NO_REPLY if it blocks, or None if that failed."""
         ...
 
+    def start_step(
+        self,
+        proxy: Session,
+        session: Session,
+        command: Command,
+        argv: list[bytes],
+        read: Callable[[], Reply],
+    ) -> Reply:
+        """Let a child call ``read``. Return a ticket for the proxy, CROWDED, or None on failure."""
+        ...
+
     def claim(self, session: Session, argv: list[bytes], ticket: bytes) -> Reply:
         """Send the reply for which a proxy has got a ticket (:mod:`.proxies`) to this session."""
         ...
@@ -88,7 +100,7 @@ class Offloading:
                    ended, or None before that point
     """
 
-    __slots__ = ("threshold_ns", "offloader", "is_child", "counted", "_engine")
+    __slots__ = ("threshold_ns", "offloader", "is_child", "counted", "_engine", "_proxy")
 
     def __init__(self, engine: Engine) -> None:
         self.threshold_ns = NEVER_NS
@@ -96,6 +108,7 @@ class Offloading:
         self.is_child = False
         self.counted: tuple[int, int] | None = None
         self._engine = engine
+        self._proxy: Session | None = None  # the connection whose step may be offloaded just now
 
     def begin_child(self) -> None:
         """Prepare for the repetition of a handler."""
@@ -110,17 +123,45 @@ class Offloading:
                 self.counted = (statistics.hits, statistics.misses)
             return True
         offloader = self.offloader
+        client = self._proxy
         # A command that another one calls is not the client's last request.
-        if offloader is not None and session.running is session.last_command:
-            if not session.deny_blocking and offloader.accepts(session, cost_ns):
-                raise SlowRead
+        if client is None and session.running is session.last_command and not session.deny_blocking:
+            client = session
+        if offloader is not None and client is not None and offloader.accepts(client, cost_ns):
+            raise SlowRead
         return False
+
+    def run_step(
+        self,
+        proxy: Session,
+        session: Session,
+        command: Command,
+        argv: list[bytes],
+        read: Callable[[], Reply],
+    ) -> Reply:
+        """Return the result of ``read``, which ``session`` executes for a proxy's connection.
+
+        If it is slow, a child calls it again, and the result is a ticket or CROWDED. It must change
+        nothing. The slow log then shows ``command`` with ``argv``.
+        """
+        self._proxy = proxy
+        try:
+            return read()
+        except SlowRead:
+            session.running = None
+        finally:
+            self._proxy = None
+        assert self.offloader is not None
+        reply = self.offloader.start_step(proxy, session, command, argv, read)
+        return read() if reply is None else reply
 
     def take_over(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Finish ``Engine.call`` for a handler that has raised SlowRead. Return the reply.
 
         The call is counted later, by :meth:`count_call`.
         """
+        if self._proxy is not None:
+            raise SlowRead  # for `run_step`, since the child has to repeat the whole step
         engine = self._engine
         assert self.offloader is not None
         reply = self.offloader.start(session, command, argv)

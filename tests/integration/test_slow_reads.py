@@ -76,9 +76,11 @@ def wait_without_children(server: ServerProcess) -> None:
     wait_until(lambda: not psutil.Process(server.pid).children(), "the end of all children")
 
 
-def freeze(server: ServerProcess, client: Client) -> psutil.Process:
+def freeze(
+    server: ServerProcess, client: Client, read: tuple[Argument, ...] = COUNT_COMMON
+) -> psutil.Process:
     """Begin a slow read, and stop its child before it has sent anything."""
-    client.send(*COUNT_COMMON)
+    client.send(*read)
     child = find_child(server)
     wait_until(lambda: child.num_fds() == 2, "the child to close its parent's descriptors")
     child.suspend()
@@ -362,3 +364,58 @@ def test_a_read_ends_with_the_routers_client(cluster: Cluster) -> None:
         freeze(master, client)
         assert cluster.router.call("CLIENT", "KILL", "ID", number) == 1
         wait_without_children(master)
+
+
+# Keys in several slots. The slots of {a} and {d} are at one master, and that of {b} at the other.
+
+
+@pytest.mark.parametrize("tag", ["{d}", "{b}"], ids=["one shard", "two shards"])
+def test_children_give_the_same_reply_for_several_slots(cluster: Cluster, tag: str) -> None:
+    assert (cluster.master_of(tag) is cluster.master_of("{a}")) == (tag == "{d}")
+    # More keys than children, and a reply that is passed on in chunks.
+    names = [f"{tag}set:{number}" for number in range(6)]
+    reads: list[tuple[Argument, ...]] = [
+        ("SUNION", "{a}few", *names),
+        ("SINTERCARD", 2, "{a}few", names[0]),
+        ("ZUNION", 2, "{a}few", names[0], "WITHSCORES"),
+        ("SDIFF", "{a}long", names[0]),
+        ("LCS", "{a}text", f"{tag}text"),
+    ]
+    with Client(cluster.router) as old, Client(cluster.router, protocol=3) as new:
+        for name in names:
+            old("SADD", name, 1, *(f"{name}:{number}".ljust(20_000) for number in range(30)))
+        old("MSET", "{a}text", "slow reads", f"{tag}text", "long replies")
+        for client in (old, new):
+            for read in reads:
+                found = []
+                for threshold in (-1, 0):
+                    client("CONFIG", "SET", "slow-read-threshold", threshold)
+                    before = count(cluster.master_of("{a}"), "total_slow_reads")
+                    reply = client(*read)
+                    found.append(sorted(map(repr, reply)) if isinstance(reply, list) else reply)
+                assert found[0] == found[1], read
+                if not isinstance(reply, Error):
+                    assert count(cluster.master_of("{a}"), "total_slow_reads") > before, read
+
+
+@pytest.mark.parametrize("tag", ["{d}", "{b}"], ids=["one shard", "two shards"])
+def test_a_read_of_several_slots_holds_up_no_writer(cluster: Cluster, tag: str) -> None:
+    master = cluster.master_of("{a}")
+    master.call("CONFIG", "SET", "slow-read-max-children", 1)
+    with ExitStack() as stack:
+        first, second, other = (stack.enter_context(Client(cluster.router)) for _ in range(3))
+        other("SADD", f"{tag}some", *range(MEMBERS - 1))
+        wait_without_children(master)
+        child = freeze(master, first, (*COUNT_COMMON[:-1], f"{tag}some"))
+        assert other("SREM", f"{tag}some", 1) == other("SREM", "{a}more", 0) == 1
+        # It waits for the child, and the write behind it waits, too.
+        send_together(second, (*COUNT_COMMON[:-1], f"{tag}some"), ("DEL", f"{tag}some"))
+        retries = int(cluster.router.info("router")["router_transaction_retries"])
+        wait_until(
+            lambda: int(cluster.router.info("router")["router_transaction_retries"]) > retries,
+            "a refusal",
+        )
+        child.resume()
+        assert first.read() == MEMBERS - 1
+        assert [second.read(), second.read()] == [MEMBERS - 3, 1]
+        assert other("SADD", "{a}more", 0) == 1

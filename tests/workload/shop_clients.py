@@ -59,6 +59,7 @@ class ShopClient(Client):
         }
         if router is not None:
             self._actions |= {self._add_up: 1, self._produce: 2, self._consume: 2}
+            self._actions |= {self._transfer_score: 1, self._add_up_scores: 1}
 
     def _filter(self, keys: Sequence[bytes], tag: bytes) -> list[bytes]:
         """Return the keys that this client can use together."""
@@ -168,6 +169,20 @@ class ShopClient(Client):
         if reply is not None:
             self._shop.sums.append((order, sum(int(counter or 0) for counter in reply)))
 
+    async def _transfer_score(self, link: Link, tag: bytes) -> None:
+        source, target = map(_name_score, self._draw.sample(self._shop.bank, 2))
+        changes = [("ZINCRBY", source, -1, "score"), ("ZINCRBY", target, 1, "score")]
+        order = self._begin_order(link, "MULTI with scores")
+        await self._request(link, tag, order, _make_transaction(order, changes))
+
+    async def _add_up_scores(self, link: Link, tag: bytes) -> None:
+        """Send a read that runs on copies of keys, and that nodes may leave to children."""
+        keys = [_name_score(account) for account in self._shop.bank]
+        order = self._begin_order(link, "ZUNION")
+        reply = await self._request(link, tag, order, [("ZUNION", len(keys), *keys, "WITHSCORES")])
+        if reply and reply != [b"score", b"0"]:
+            raise Broken(f"{order} is not of one instant: it is answered with {reply!r}")
+
     async def _produce(self, link: Link, tag: bytes) -> None:
         order = self._begin_order(link, "RPUSH")
         order.appends = [self._shop.queue]
@@ -180,6 +195,10 @@ class ShopClient(Client):
         reply = await self._request(link, tag, self._begin_order(link, name), [request])
         if reply is not None:
             self._shop.deliveries.append(reply)
+
+
+def _name_score(account: bytes) -> bytes:
+    return account + b":score"
 
 
 def _make_transaction(order: Order, changes: Sequence[Sequence[Word]]) -> list[Sequence[Word]]:

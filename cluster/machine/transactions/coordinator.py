@@ -13,6 +13,9 @@ is only tried, and is known to the next attempt. So no cycle of waiting transact
 
 A part can be prepared along with its first locks, and a transaction within one shard needs one
 request. So MULTI over two shards takes three round trips, and MGET two.
+
+A node may answer a step of a **slow read** with a ticket. Its child has the data of that instant,
+so the reply can be claimed after the locks have been released.
 """
 
 from __future__ import annotations
@@ -26,14 +29,18 @@ from sentrio.cluster.machine.transactions.messages import (
     DEFER,
     DONE,
     ENDING_INDEX,
+    FETCH,
     GIVE,
     KEEP,
     LOCKED,
     MORE,
+    OFFLOAD,
     PREPARE,
     REFUSED,
     RELEASE,
     SLOT_COUNT,
+    STEP_CROWDED,
+    STEP_TICKET,
     TRY,
     USE,
     WAIT,
@@ -43,6 +50,8 @@ from sentrio.cluster.machine.transactions.messages import (
     split_response,
 )
 from sentrio.cluster.machine.transactions.steps import (
+    CLAIM,
+    CLAIM_REPLY,
     COMMITTING,
     PINNED,
     Execution,
@@ -60,6 +69,7 @@ REFUSALS: Final = (b"-NOSYNCREPLICAS ", b"-NOREPLICAS ", b"-MISCONF ", b"-BUSY "
 UNSUPPORTED: Final = (b"-ERR unknown subcommand", b"-NOPERM ", b"-NOAUTH ", b"-WRONGPASS ")
 # Those that show that a COMMIT was not executed.
 NOT_COMMITTED: Final = (b"-CLUSTERDOWN ", b"-LOADING ", b"-MASTERDOWN ", b"-READONLY ")
+CLAIM_LOST: Final = (b"-UNCONFIRMED ", b"-CLUSTERDOWN ")
 UNDECIDED: Final = (
     b"-UNCONFIRMED The reply of the shard that decides the transaction was lost. All of it takes "
     b"effect, or none.\r\n"
@@ -347,7 +357,10 @@ class Coordinator(Execution):
             if words is not context:
                 context = words
                 add_step(argv, CONTEXT, words)
-            add_step(argv, step.kind, step.argv)
+            if step.may_offload:
+                add_step(argv, OFFLOAD, [step.kind, *step.argv])
+            else:
+                add_step(argv, step.kind, step.argv)
             if step.kind == DEFER:
                 shard.deferred.append(step)
             elif step.kind not in (GIVE, USE):
@@ -362,14 +375,44 @@ class Coordinator(Execution):
     def _exchange(self, shards: list[_Shard], messages: Round) -> Rounds:
         if messages:
             yield messages
-        refusal: StepRefused | None = None
+        failure: Exception | None = None
         for shard, message in zip(shards, messages, strict=True):
             try:
                 self._check(shard, message)
-            except StepRefused as error:
-                refusal = refusal or error  # a script may go on, so other failures come first
-        if refusal is not None:
-            raise refusal
+            except (StepRefused, AttemptFailed, CannotTakePart) as error:
+                # A script may go on after a refusal, so other failures come first.
+                if failure is None or (
+                    isinstance(failure, StepRefused) and not isinstance(error, StepRefused)
+                ):
+                    failure = error
+        if self.may_offload:
+            yield from self._claim(shards)  # also after a failure, or the children would stay
+        if failure is not None:
+            raise failure
+
+    def _claim(self, shards: list[_Shard]) -> Rounds:
+        """Replace the tickets among the steps' replies by what they stand for."""
+        steps: list[Step] = []
+        messages: Round = []
+        is_crowded = False
+        for shard in shards:
+            for step in shard.sent:
+                is_crowded |= step.may_offload and step.reply.startswith(STEP_CROWDED)
+                if step.may_offload and step.reply.startswith(STEP_TICKET):
+                    delivery = CLAIM if step.kind == FETCH else CLAIM_REPLY
+                    ticket = step.reply[len(STEP_TICKET) : -2]
+                    steps.append(step)
+                    messages.append(Message(delivery, shard.node, shard.slot, [ticket]))
+        if messages:
+            yield messages
+        for step, message in zip(steps, messages, strict=True):
+            step.reply = message.reply
+            if step.reply.startswith(CLAIM_LOST):
+                raise AttemptFailed(False)
+            if step.reply[0] == ERROR:
+                raise StepRefused(step.reply)
+        if is_crowded:
+            raise AttemptFailed(False)
 
     def _check(self, shard: _Shard, message: Message) -> None:
         """Give the steps their replies, or raise the exception for a request that has failed."""

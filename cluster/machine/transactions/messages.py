@@ -41,6 +41,11 @@ WRITE: Final = b"WRITE"  # a command for one slot, executed on copies of its key
 FETCH: Final = b"FETCH"  # a key's deadline and value, or null
 APPLY: Final = b"APPLY"  # a command for several slots. Only its changes to this shard's keys count
 DEFER: Final = b"DEFER"  # a command that is executed at the commit
+# Wraps the kind and the words of a step that changes nothing. If that is slow, a child executes it,
+# and the reply is a ticket, or the error that all children are busy (`node/engine/proxies.py`).
+OFFLOAD: Final = b"OFFLOAD"
+STEP_TICKET: Final = b"-DEFERRED "
+STEP_CROWDED: Final = b"-TRYAGAIN "
 
 # Statuses.
 DONE: Final = b"+DONE\r\n"

@@ -29,6 +29,8 @@ DIRECT: Final = 2  # as an ordinary request of the client, to the owner of its s
 DIRECT_READ: Final = 3  # the same for one that may be repeated
 WATCH_CHECK: Final = 4  # as an empty transaction on the client's watching connection
 YIELD: Final = 5  # not at all: the plan continues after `delay_ns`, and other work
+CLAIM: Final = 6  # as the claim of a ticket, which is its only word, on a connection of its own
+CLAIM_REPLY: Final = 7  # the same for the client's reply. Of a long one, the plan sees only a part
 
 
 class StepContext:
@@ -52,6 +54,7 @@ class Step:
     is_checked   the user's rights apply. They do not to the steps that a checked command becomes
     is_global    it concerns all keys of the shard, as DBSIZE does
     is_awaited   a script needs its reply before it can go on
+    may_offload  a node may leave it to a child. Unless it is a FETCH, it gives the client's reply
     reply        encoded; empty until it has arrived
     origin       the run ID of the process that has replied
     """
@@ -65,6 +68,7 @@ class Step:
         "is_checked",
         "is_global",
         "is_awaited",
+        "may_offload",
         "reply",
         "origin",
     )
@@ -78,6 +82,7 @@ class Step:
         self.is_checked = True
         self.is_global = False
         self.is_awaited = True
+        self.may_offload = False
         self.reply = b""
         self.origin = ""
 
@@ -123,6 +128,7 @@ class Execution(ABC):
     home_slot      where steps without keys go, if no other step has chosen a shard
     read_keys      if it is a list, plans add the keys that the client reads
     is_private     the plan reads data that are not meant for the client's reply
+    may_offload    the plan is that of a single read, whose steps may be slow
     is_abandoned   returns whether the client no longer wants a reply
     """
 
@@ -132,6 +138,7 @@ class Execution(ABC):
         self.home_slot = 0
         self.read_keys: list[bytes] | None = None
         self.is_private = False
+        self.may_offload = False
         self.is_abandoned: Callable[[], bool] = bool
         self.deferred: list[Step] = []  # not sent yet
         self._afterwards: list[Step] = []

@@ -48,6 +48,7 @@ class ScratchEngine(KeyspaceObserver):
         keyspace.observe(self)
         self._original = real
         self._engine = Engine(real.config, real.clock, real.log, keyspace)
+        self._engine.offloading = real.offloading
         for group in groups:
             self._engine.table.install(group)
         self._engine.command_log.attach(self._log)

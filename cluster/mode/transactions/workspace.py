@@ -19,6 +19,7 @@ from sentrio.cluster.machine.transactions.messages import (
     DEFER,
     FETCH,
     GIVE,
+    OFFLOAD,
     READ,
     USE,
     WRITE,
@@ -33,11 +34,14 @@ from sentrio.node.engine.command import Command, Group, wrong_arity
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_MEMORY, STAGE_REPLICA
 from sentrio.node.engine.meter import OVERSIZED, is_oversized
+from sentrio.node.engine.offloading import COPY_NS, LIST_NS, offload, offload_elements
+from sentrio.node.engine.proxies import CROWDED, TICKET, is_shared
 from sentrio.node.engine.session import GATE_RESTRICTED, Session
 from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM
 from sentrio.node.protocol.resp import Error, Reply, ReplyError, encode, encode_error
 from sentrio.node.rdb.payload import dump, load
 from sentrio.node.services.clients.connection import WRONG_PASSWORD
+from sentrio.node.structures.collection import Collection
 
 LOG_NAME: Final = b"sentrio-transactions"
 
@@ -80,6 +84,8 @@ class Workspace:
         self._session = make_session(engine)
         self._replaying = make_session(engine)
         self._replaying.id = 0
+        self._link: Session | None = None
+        self._has_child = False  # a step of the request has got one
         self._is_checked = False  # the steps are checked against the rights of the session's user
         self._reply_room = 0  # bytes that the replies of the request may still take
         self._logins: dict[tuple[bytes, bytes], User] = {}
@@ -91,6 +97,8 @@ class Workspace:
 
     def use_link(self, link: Session | None) -> None:
         """Set the connection for which the next steps or changes are executed, if it has one."""
+        self._link = link
+        self._has_child = False
         limit = 0 if link is None else self._engine.output_limits.find_reply_limit(link)
         self._reply_room = limit or MAX_REPLY_BYTES
         self._session.stream = None if link is None else link.stream  # for PUBLISH
@@ -115,6 +123,8 @@ class Workspace:
                     self._given[words[0]] = b"".join(words[1:])
                 elif kind == USE:
                     self._used += words
+                elif kind == OFFLOAD:
+                    replies.append(self._encode(self._offload(part, words[0], words[1:])))
                 else:
                     replies.append(self._encode(self._run(part, kind, words)))
         finally:
@@ -137,6 +147,26 @@ class Workspace:
         if kind != CHECK:
             raise ValueError(f"the step {kind!r} is unknown")
         return self._check(command, argv)
+
+    def _offload(self, part: TransactionPart, kind: bytes, words: list[bytes]) -> Reply:
+        given, used = self._given, self._used
+
+        def read() -> Reply:
+            self._given, self._used = given, used  # APPLY consumes them
+            return self._run(part, kind, words)
+
+        link = self._link
+        argv = [b"DUMP", *words] if kind == FETCH else words
+        command = self._engine.table.find_logged(argv)
+        if link is None or not is_shared(link) or type(command) is not Command:
+            return read()
+        if not command.flags & commands.READONLY:
+            raise ValueError(f"{command.name!r} cannot be offloaded")
+        reply = self._engine.offloading.run_step(link, self._session, command, argv, read)
+        if reply is CROWDED and self._has_child:
+            return read()  # the request's own children may be all, so waiting would not help
+        self._has_child |= type(reply) is Error and reply.text.startswith(TICKET)
+        return reply
 
     def _encode(self, reply: Reply) -> bytes:
         protocol = self._session.protocol
@@ -343,6 +373,8 @@ class Workspace:
         value = db.find(key)
         if value is None:
             return None
+        if isinstance(value, Collection):
+            offload_elements(self._session, value, len(value), LIST_NS)
         return b"%d:%b" % (db.deadline(key) or 0, dump(db.keyspace.types.codecs, value, False))
 
     def _apply(self, part: TransactionPart, command: Command, argv: list[bytes]) -> Reply:
@@ -350,12 +382,14 @@ class Workspace:
         drafts = self._get_drafts(part)
         isolated = self._get_engine(True)
         try:
-            size = 0
-            for db, key in self._list_keys(command, argv):
-                if key not in self._given:
-                    size += drafts.measure(db, key)
-                    self._check_size(size)
-                    drafts.copy(db, key, isolated.keyspace)
+            own = [
+                (db, key) for db, key in self._list_keys(command, argv) if key not in self._given
+            ]
+            size = sum([drafts.measure(db, key) for db, key in own])
+            self._check_size(size)
+            offload(self._session, size + COPY_NS * sum(map(len, self._given.values())))
+            for db, key in own:
+                drafts.copy(db, key, isolated.keyspace)
             for key, fetched in self._given.items():
                 if fetched:
                     self._load(isolated, key, fetched)

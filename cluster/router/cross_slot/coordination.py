@@ -28,6 +28,8 @@ from sentrio.cluster.machine.transactions.messages import (
     encode_response,
 )
 from sentrio.cluster.machine.transactions.steps import (
+    CLAIM,
+    CLAIM_REPLY,
     COMMITTING,
     DIRECT,
     PINNED,
@@ -111,13 +113,15 @@ class Coordination:
         make_plan: Callable[[Execution], Plan],
         refusal: bytes,
         on_end: Callable[[bytes], None],
+        on_chunks: Callable[[list[bytes]], None] | None = None,
     ) -> Job:
         """Execute a client's plan, and call ``on_end`` with the encoded reply, perhaps at once.
 
         If a node takes no part, the plan is split unless there is a ``refusal``. It may have a
-        place (``%b``) for the reason.
+        place (``%b``) for the reason. With ``on_chunks``, steps may be offloaded, and it is called
+        instead of ``on_end`` if the reply is long.
         """
-        job = Job(self, client, make_plan, refusal, on_end)
+        job = Job(self, client, make_plan, refusal, on_end, on_chunks)
         self.jobs[job] = None
         job.advance()
         return job
@@ -229,16 +233,19 @@ class Job:
         make_plan: Callable[[Execution], Plan],
         refusal: bytes,
         on_end: Callable[[bytes], None],
+        on_chunks: Callable[[list[bytes]], None] | None,
     ) -> None:
         self.coordination = coordination
         self.attempt: Execution | None = None
         self.began_ns = coordination.dispatcher.engine.ended_ns  # of the attempt
         self.is_cancelled = False
         self.missing = 0  # replies of the current round
+        self.chunks: list[bytes] = []  # of a long reply that has been claimed
         self._client = client
         self._make_plan = make_plan
         self._refusal = refusal
         self._on_end = on_end
+        self._on_chunks = on_chunks
         session = client.session
         self._context = StepContext(
             session.db.index, session.protocol, client.user, client.password
@@ -290,7 +297,10 @@ class Job:
         self._pool.ref_count -= 1
         if self._pool.close_requested:
             self.coordination.dispatcher.close_pool(self._pool)
-        self._on_end(self._reply)
+        if self._on_chunks is not None and self.chunks and self._reply is self.chunks[0]:
+            self._on_chunks(self.chunks)
+        else:
+            self._on_end(self._reply)
         attempt, tracker = self.attempt, self._client.tracker
         if tracker is not None and attempt is not None and attempt.read_keys:
             tracker.invalidate_keys(attempt.read_keys)  # no node tracks what a transaction reads
@@ -351,6 +361,7 @@ class Job:
         else:
             txid = coordination.make_id()
             attempt = Coordinator(self._context, coordination, txid, known, coordination.tokens)
+            attempt.may_offload = self._on_chunks is not None
             if self._client.tracker is not None:
                 attempt.read_keys = []
         attempt.home_slot = coordination.dispatcher.find_live_slot(self._client.home_slot)
@@ -403,8 +414,21 @@ class Job:
             dispatcher.send(coordination.pool, request)
         elif message.delivery == YIELD:
             coordination.start(partial(_continue_later, delivery))
+        elif message.delivery in (CLAIM, CLAIM_REPLY):
+            self._claim(delivery)
         else:
             self._send_directly(delivery)
+
+    def _claim(self, delivery: _Delivery) -> None:
+        coordination, message = self.coordination, delivery.message
+        assert isinstance(message.node, UpstreamNode)
+        # Only the reply counts towards the client's limit.
+        sender = self._client if message.delivery == CLAIM_REPLY else None
+        request = coordination.dispatcher.make([], message.slot, True, sender)
+        request.pinned = True
+        request.receiver = delivery
+        upstream = coordination.pool.open(message.node)
+        coordination.dispatcher.claim(upstream, request, message.argv[0], [])
 
     def _send_directly(self, delivery: _Delivery) -> None:
         dispatcher = self.coordination.dispatcher
@@ -457,6 +481,13 @@ class _Delivery(Receiver):
             coordination.enqueue(self)
         else:
             self.finish(wire)
+
+    def take_chunks(self, request: Request, chunks: list[bytes]) -> None:
+        if self.message.delivery == CLAIM_REPLY:
+            self.job.chunks = chunks
+            self.take(request, chunks[0])
+        else:
+            self.take(request, b"".join(chunks))
 
     def admit(self, size: int) -> bool:
         return self.job.admit(size)

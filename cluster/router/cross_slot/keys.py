@@ -137,6 +137,7 @@ def plan_on_copies(
         if key in inputs and list(runners) != [execution.group(key_slot(key))]:
             execution.is_private = True
             fetches[key] = execution.make(FETCH, [key], key_slot(key), False)
+            fetches[key].may_offload = execution.may_offload
     if fetches:
         # A command that will be denied must not move values around.
         yield from execution.run([execution.make(CHECK, argv, key_slot(first)), *fetches.values()])
@@ -152,9 +153,14 @@ def plan_on_copies(
         step = execution.make(READ if is_in_place else APPLY, argv, slot)
         step.slots = [key_slot(key) for key in local]
         step.is_write = bool(changed)
+        step.may_offload = execution.may_offload
         steps.append(step)
         applied.append(step)
-    yield from execution.run(steps)
+    if execution.may_offload:
+        for step in steps:
+            execution.defer(step)  # so that no writer waits for the result
+    else:
+        yield from execution.run(steps)
     return merge_replies(applied, take_first)
 
 

@@ -21,7 +21,7 @@ from sentrio.cluster.router.cross_slot.scripts import ScriptPlans
 from sentrio.cluster.router.cross_slot.splitting import NEEDS_ONE_NODE
 from sentrio.cluster.router.encoded import read_text
 from sentrio.cluster.router.guard import MULTI_SLOT, NO_SLOT, Client, RouterGuard
-from sentrio.node.engine.command import Command
+from sentrio.node.engine.command import READONLY, Command
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply
 
@@ -67,7 +67,8 @@ class CrossSlotRequests:
         """Route a command whose keys are in several slots."""
         if self.must_wait(client, command, argv, is_script(command)):
             return NO_REPLY
-        self.submit(client, self.bind(command, argv), self.find_refusal(command))
+        is_read = command.flags & READONLY != 0 and not is_script(command)
+        self.submit(client, self.bind(command, argv), self.find_refusal(command), None, is_read)
         return NO_REPLY
 
     def route_barrier(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
@@ -157,12 +158,17 @@ class CrossSlotRequests:
         make_plan: Callable[[Execution], Plan],
         refusal: bytes,
         rewrite: Callable[[bytes], bytes] | None = None,
+        may_offload: bool = False,
     ) -> None:
-        """Execute a plan, and promise its reply to the client, after ``rewrite`` if given."""
+        """Execute a plan, and promise its reply to the client, after ``rewrite`` if given.
+
+        ``may_offload``: it is that of a single read, which the nodes may leave to children.
+        """
         batch, index = client.add()
         client.transactions += 1
         on_end = partial(_fulfill, client, batch, index, rewrite)
-        self.coordination.submit(client, make_plan, refusal, on_end)
+        on_chunks = partial(_fulfill_chunks, client, batch, index) if may_offload else None
+        self.coordination.submit(client, make_plan, refusal, on_end, on_chunks)
 
     # The texts of scripts.
 
@@ -233,3 +239,8 @@ def _fulfill(
     if rewrite is not None:
         wire = rewrite(wire)
     batch.fulfill(index, wire if client.admit(len(wire)) else b"")
+
+
+def _fulfill_chunks(client: Client, batch: ReplyBatch, index: int, chunks: list[bytes]) -> None:
+    client.transactions -= 1
+    batch.fulfill_chunks(index, chunks)

@@ -113,20 +113,39 @@ class SlowReads(Component):
         if session.reply_mode:
             engine.offloading.count_call(session, command, argv, 0, STREAMED)
             return STREAMED  # CLIENT REPLY has turned the reply off
+        read = partial(command.handler, session, argv)
+        if is_shared(session):
+            reply = self.start_step(session, session, command, argv, read)
+            return refuse(session, command, CROWDED) if reply is CROWDED else reply
         is_next = session.blocked is not None or not self._waiting
         if len(self._running) >= self._max_children or not is_next:
-            return self._delay(session, command, argv)
-        relay = self._fork(session, command, argv)
+            return self._delay(session, argv)
+        relay = self._fork(session, session, command, argv, read)
         if relay is None:
             return None
-        if is_shared(session):
-            ticket = b"%032x" % engine.keyspace.random.getrandbits(128)
-            self._tickets[ticket] = relay
-            return Error(TICKET + ticket)
         wait = self._block(session, argv)
         self._waiting.pop(wait, None)
         relay.attach(self._hub.connections[session.socket.fd], wait)
         return NO_REPLY
+
+    def start_step(
+        self,
+        proxy: Session,
+        session: Session,
+        command: Command,
+        argv: list[bytes],
+        read: Callable[[], Reply],
+    ) -> Reply:
+        """Fork a child for a proxy, and return a ticket. Return CROWDED, or None if that fails."""
+        if len(self._running) >= self._max_children or self._waiting:
+            self._crowded_ns = self.engine.ended_ns
+            return CROWDED
+        relay = self._fork(proxy, session, command, argv, read)
+        if relay is None:
+            return None
+        ticket = b"%032x" % self.engine.keyspace.random.getrandbits(128)
+        self._tickets[ticket] = relay
+        return Error(TICKET + ticket)
 
     def claim(self, session: Session, argv: list[bytes], ticket: bytes) -> Reply:
         """Send a ticket's reply to another connection of the same user. Raises ReplyError."""
@@ -143,10 +162,7 @@ class SlowReads(Component):
         session.defers_messages = True
         return wait
 
-    def _delay(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
-        if is_shared(session):
-            self._crowded_ns = self.engine.ended_ns
-            return refuse(session, command, CROWDED)
+    def _delay(self, session: Session, argv: list[bytes]) -> Reply:
         wait = self._block(session, argv)
         wait.on_end = self._stop_waiting
         self._waiting.setdefault(wait, bool(session.gate & GATE_CACHING))
@@ -156,9 +172,17 @@ class SlowReads(Component):
         del self._waiting[wait]
         wait.session.defers_messages = False
 
-    def _fork(self, session: Session, command: Command, argv: list[bytes]) -> Relay | None:
+    def _fork(
+        self,
+        client: Session,
+        session: Session,
+        command: Command,
+        argv: list[bytes],
+        read: Callable[[], Reply],
+    ) -> Relay | None:
+        """Start the child of a read that ``client`` has sent, and that ``session`` executes."""
         engine = self.engine
-        work = partial(execute, session, command, argv, engine.keyspace.random.getrandbits(64))
+        work = partial(execute, session, command, read, engine.keyspace.random.getrandbits(64))
         began_ns = engine.clock.monotonic_ns()
         try:
             child = self._start_child(self._hub, work)
@@ -174,7 +198,7 @@ class SlowReads(Component):
             return None
         engine.keyspace.set_shared(True, child)
         engine.observers.report_stall(b"fork", engine.clock.monotonic_ns() - began_ns)
-        relay = Relay(session, command, argv, child, self._release)
+        relay = Relay(client, command, argv, child, self._release)
         self._running[relay] = None
         self._total += 1
         self._has_children.set()

@@ -38,7 +38,7 @@ Work = Callable[[Write], Report]
 
 
 def execute(
-    session: Session, command: Command, argv: list[bytes], seed: int, write: Write
+    session: Session, command: Command, read: Callable[[], Reply], seed: int, write: Write
 ) -> Report:
     """Run a read, and write its reply. ``seed`` is for random choices. Raises OSError.
 
@@ -56,7 +56,7 @@ def execute(
     began_ns = clock.monotonic_ns()
     waited_ns = 0
     try:
-        reply = command.handler(session, argv)
+        reply = read()
         limit = engine.output_limits.find_reply_limit(session)
         for chunk in _join(_encode(reply, session.protocol, limit)):
             before_ns = clock.monotonic_ns()
