@@ -26,7 +26,7 @@ from sentrio.node.engine.information import Fields, Section
 from sentrio.node.system.heap import copy_on_read
 from sentrio.node.system.log import NOTICE, ROLE_STARTING, VERBOSE
 from sentrio.node.system.scheduling import Scheduling
-from sentrio.node.system.usage import private_dirty
+from sentrio.node.system.usage import avoid_huge_pages, private_dirty
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -233,6 +233,7 @@ class ForkChild(Component):
         log = self.engine.log
         try:
             gc.disable()
+            avoid_huge_pages()  # Its few buffers would take a whole one.
             # The descriptor is shared: a signal to the child would wake the parent's event loop.
             signal.set_wakeup_fd(-1)
             for number in (signal.SIGINT, signal.SIGTERM):

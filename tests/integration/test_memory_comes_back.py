@@ -95,4 +95,4 @@ def test_a_snapshot_copies_little(shape: DataShape) -> None:
         used, copied = observed.read("used_memory"), observed.save()
         observed.send(map(shape.add, range(count, 2 * count)))
         allowed = (observed.read("used_memory") - used) * MAX_COPIED_SHARE
-        assert observed.save() - copied < allowed + 3 * MEGABYTE  # The child may begin a huge page.
+        assert observed.save() - copied < allowed + MEGABYTE
