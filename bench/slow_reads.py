@@ -47,7 +47,7 @@ COLLECTIONS: Final = (
     Dataset(
         [b"SADD", b"{a}set"],
         lambda n: (b"member:%08d" % n,),
-        ["SMEMBERS {a}set", "SUNION {a}set {a}none", "DUMP {a}set"],
+        ["SMEMBERS {a}set", "SUNION {a}set {a}none", "SUNION {a}set {b}none", "DUMP {a}set"],
     ),
     Dataset([b"HSET", b"hash"], lambda n: (b"field:%08d" % n, b"value:%08d" % n), ["HGETALL hash"]),
     Dataset([b"RPUSH", b"list"], lambda n: (_scatter(n),), ["LRANGE list 0 -1", "SORT list"]),
@@ -81,9 +81,12 @@ def examine_slow_reads(
             _fill((peer, cluster[0]), dataset, keys if dataset is KEYS else keys // 2)
             for read in dataset.reads:
                 their_time, their_wait = _measure(peer, read, rounds)
-                for server, route in ((cluster[0], ""), (router, ", through a router")):
+                routes = [(cluster[0], ""), (router, ", through a router")]
+                if "{b}" in read:
+                    routes = [(router, ", in two slots, through a router")]
+                for server, route in routes:
                     taken, wait = _measure(server, read, rounds)
-                    name = read.replace("{a}", "") + route
+                    name = read.replace("{a}", "").replace("{b}", "") + route
                     limit = max(MAX_WAIT_MS, their_wait * MAX_WAIT_RATIO)
                     duels += [
                         Duel(name, "ms", taken, their_time, MAX_TIME_RATIO),
