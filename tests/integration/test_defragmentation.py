@@ -10,7 +10,7 @@ from sentrio.node.system.heap import CAN_MOVE
 from sentrio.testing import ServerProcess, wait_until
 from tests.servers import node_command
 from tests.suites import long
-from tests.wire import OK, Client, Error
+from tests.wire import OK, Client
 
 pytestmark = pytest.mark.skipif(not CAN_MOVE, reason="needs the slab allocator")
 
@@ -72,13 +72,11 @@ def test_data_stay_the_same_while_sizes_drift(steps: int) -> None:
             send_to_both([[b"DEL", key] for key in keys if draws.randrange(4)])
             assert ours("MEMORY", "PURGE") == OK
             wait_until(lambda before=before: count_moves() > before, "blocks to be moved")
-            digest = theirs("DEBUG", "DIGEST")
-            assert not isinstance(digest, Error)
-            assert ours("DEBUG", "DIGEST") == digest
+            assert moved.call("DEBUG", "DIGEST") == still.call("DEBUG", "DIGEST")
 
         # A child reads copies, which it makes by the same layouts.
         ours("BGSAVE")
         wait_until(lambda: moved.info("persistence")["rdb_bgsave_in_progress"] == "0", "the save")
         assert ours("DEBUG", "RELOAD", "NOSAVE") == OK
-        assert ours("DEBUG", "DIGEST") == digest
+        assert moved.call("DEBUG", "DIGEST") == still.call("DEBUG", "DIGEST")
         assert "Unexpected" not in moved.log

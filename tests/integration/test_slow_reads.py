@@ -11,6 +11,7 @@ from typing import Final
 
 import psutil
 import pytest
+import redis
 
 from sentrio.node.server.connection import MAX_HALF_CLOSE_DELAY_MS
 from sentrio.node.types.list.commands import NEAR_ELEMENTS
@@ -371,31 +372,30 @@ def test_a_read_ends_with_the_routers_client(cluster: Cluster) -> None:
 
 @pytest.mark.parametrize("tag", ["{d}", "{b}"], ids=["one shard", "two shards"])
 def test_children_give_the_same_reply_for_several_slots(cluster: Cluster, tag: str) -> None:
-    assert (cluster.master_of(tag) is cluster.master_of("{a}")) == (tag == "{d}")
+    master = cluster.master_of("{a}")
+    assert (cluster.master_of(tag) is master) == (tag == "{d}")
     # More keys than children, and a reply that is passed on in chunks.
     names = [f"{tag}set:{number}" for number in range(6)]
     reads: list[tuple[Argument, ...]] = [
-        ("SUNION", "{a}few", *names),
-        ("SINTERCARD", 2, "{a}few", names[0]),
-        ("ZUNION", 2, "{a}few", names[0], "WITHSCORES"),
+        ("SUNION", "{a}set", *names),
+        ("SINTERCARD", 2, "{a}set", names[0]),
+        ("ZUNION", 2, "{a}set", names[0], "WITHSCORES"),
         ("SDIFF", "{a}long", names[0]),
         ("LCS", "{a}text", f"{tag}text"),
     ]
     with Client(cluster.router) as old, Client(cluster.router, protocol=3) as new:
+        old("SADD", "{a}set", *range(500))
         for name in names:
             old("SADD", name, 1, *(f"{name}:{number}".ljust(20_000) for number in range(30)))
         old("MSET", "{a}text", "slow reads", f"{tag}text", "long replies")
         for client in (old, new):
             for read in reads:
-                found = []
-                for threshold in (-1, 0):
-                    client("CONFIG", "SET", "slow-read-threshold", threshold)
-                    before = count(cluster.master_of("{a}"), "total_slow_reads")
-                    reply = client(*read)
-                    found.append(sorted(map(repr, reply)) if isinstance(reply, list) else reply)
-                assert found[0] == found[1], read
-                if not isinstance(reply, Error):
-                    assert count(cluster.master_of("{a}"), "total_slow_reads") > before, read
+                client("CONFIG", "SET", "slow-read-threshold", -1)
+                expected = client(*read)
+                client("CONFIG", "SET", "slow-read-threshold", 0)
+                before = count(master, "total_slow_reads")
+                assert client(*read) == expected, read
+                assert isinstance(expected, Error) or count(master, "total_slow_reads") > before
 
 
 @pytest.mark.parametrize("tag", ["{d}", "{b}"], ids=["one shard", "two shards"])
@@ -419,3 +419,20 @@ def test_a_read_of_several_slots_holds_up_no_writer(cluster: Cluster, tag: str) 
         assert first.read() == MEMBERS - 1
         assert [second.read(), second.read()] == [MEMBERS - 3, 1]
         assert other("SADD", "{a}more", 0) == 1
+
+
+@pytest.mark.long
+def test_a_router_with_tls_and_a_restricted_user() -> None:
+    with (
+        Cluster(shards=2, replicas=0, sentinels=0, tls=True, password="secret") as cluster,
+        cluster.router.client() as admin,
+    ):
+        admin.config_set("slow-read-threshold", 0)
+        admin.execute_command("ACL SETUSER reader on >word +smembers +sunion ~{a}* ~{b}*")
+        assert admin.sadd("{a}set", 1) == admin.sadd("{b}set", 2) == 1
+        with cluster.router.client(username="reader", password="word") as reader:
+            assert reader.smembers("{a}set") == {b"1"}
+            assert reader.sunion("{a}set", "{b}set") == {b"1", b"2"}
+            assert admin.info("stats")["total_slow_reads"] == 3
+            with pytest.raises(redis.exceptions.NoPermissionError):
+                reader.sunion("{a}set", "{b}set", "other")
