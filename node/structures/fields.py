@@ -139,6 +139,12 @@ class PlainFields:
         """Return each field in a bucket, or in all, followed by its value."""
         return [word for each in self._buckets(bucket) for pair in each.items() for word in pair]
 
+    def encode(self, start: int, stop: int, /) -> bytes:
+        """Return the entries of the buckets from ``start`` to before ``stop`` as a RESP array."""
+        words = [word for bucket in range(start, stop) for word in self.entries(bucket)]
+        bulks = [b"$%d\r\n%b\r\n" % (len(word), word) for word in words]
+        return b"*%d\r\n%b" % (len(bulks), b"".join(bulks))
+
     def draw(self, fraction: float, /) -> bytes | None:
         """Return the field that ``fraction``, in [0, 1), selects, or None for an empty slot.
 

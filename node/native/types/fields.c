@@ -1,9 +1,11 @@
 #include "types/fields.h"
 
 #include "base/cow.h"
+#include "formats/resp.h"
 #include "types/buckets.h"
 
 #define FIELDS_MAX_INLINE_BYTES 255
+#define FIELDS_MAX_FRAME_BYTES 25 /* of an element in RESP: its header and its last CRLF */
 
 /* The flags of an entry. */
 enum { FIELDS_NAME_EXTERNAL = 1, FIELDS_VALUE_EXTERNAL = 2, FIELDS_HAS_DEADLINE = 4 };
@@ -368,6 +370,61 @@ fields_entries(Buckets *self, PyObject *number)
     return fields_list_values(self, number, 1);
 }
 
+/* Write the name or the value of an entry as a bulk string at an offset of `out`, unless that is
+   NULL. Return an upper bound on its size, or the exact one if it was written. */
+static size_t
+fields_write_bulk(unsigned char *out, size_t at, const unsigned char *text, size_t size,
+                  int is_external)
+{
+    if (is_external) {
+        PyObject *object = py_load_pointer(text);
+        text = py_bytes_data(object);
+        size = PyBytes_GET_SIZE(object);
+    }
+    return out == NULL ? size + FIELDS_MAX_FRAME_BYTES
+                       : (size_t)(resp_write_bulk(out + at, text, size) - (out + at));
+}
+
+/* Do the same for all entries of a range of buckets, and count them. Return the offset's end. */
+static FORCE_INLINE size_t
+fields_write_buckets(Buckets *self, size_t start, size_t stop, unsigned char *out, size_t at,
+                     size_t *count)
+{
+    for (; start < stop; start++) {
+        const Bucket *bucket = *buckets_slot(self, start);
+        const unsigned char *entry = bucket == NULL ? NULL : bucket->data;
+        for (size_t left = bucket == NULL ? 0 : bucket->count; left--; ++*count) {
+            int flags = entry[PACKED_FIELD_FLAGS];
+            at += fields_write_bulk(out, at, entry + PACKED_FIELD_HEADER,
+                                    entry[PACKED_FIELD_NAME_SIZE], flags & FIELDS_NAME_EXTERNAL);
+            at += fields_write_bulk(out, at, fields_value_address(entry),
+                                    entry[PACKED_FIELD_VALUE_SIZE], flags & FIELDS_VALUE_EXTERNAL);
+            entry += fields_entry_size(entry);
+        }
+    }
+    return at;
+}
+
+static PyObject *
+fields_encode(Buckets *self, PyObject *const *args, Py_ssize_t nargs)
+{
+    Py_ssize_t start, stop;
+    if (!py_check_nargs(nargs, 2) || !py_read_ssize(args[0], &start)
+        || !py_read_ssize(args[1], &stop))
+        return NULL;
+    if (start < 0 || stop < start || stop > buckets_size(self))
+        return PyErr_Format(PyExc_IndexError, "no such bucket");
+    size_t count = 0;
+    size_t size = fields_write_buckets(self, start, stop, NULL, FIELDS_MAX_FRAME_BYTES, &count);
+    PyObject *reply = PyBytes_FromStringAndSize(NULL, size);
+    if (reply == NULL)
+        return NULL;
+    unsigned char *out = py_bytes_data(reply);
+    size = resp_write_header(out, '*', 2 * count) - out;
+    _PyBytes_Resize(&reply, fields_write_buckets(self, start, stop, out, size, &count));
+    return reply;
+}
+
 static PyObject *
 fields_draw(Buckets *self, PyObject *number)
 {
@@ -414,6 +471,7 @@ static PyMethodDef fields_methods[] = {
     PY_METHOD("names", fields_names, METH_O),
     PY_METHOD("values", fields_values, METH_O),
     PY_METHOD("entries", fields_entries, METH_O),
+    PY_METHOD("encode", fields_encode, METH_FASTCALL),
     PY_METHOD("draw", fields_draw, METH_O),
     PY_METHOD("defragment", fields_defragment, METH_O),
     PY_METHOD("copy", fields_copy, METH_NOARGS),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from itertools import chain
 from typing import Final
 
@@ -17,6 +18,7 @@ from sentrio.node.engine.arguments import (
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.meter import OVERSIZED
 from sentrio.node.engine.offloading import (
+    BATCH_BYTES,
     LIST_NS,
     LOOKUP_NS,
     BatchedArray,
@@ -28,7 +30,7 @@ from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_HASH, EXPIRED_KEYS_VISIBLE, Database
 from sentrio.node.protocol.long_double import INFINITE, add_long_double, parse_long_double
 from sentrio.node.protocol.number import MAX_INTEGER, MIN_INTEGER, is_decimal, parse_integer
-from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
+from sentrio.node.protocol.resp import OK, Encoded, Map, Reply, ReplyError
 from sentrio.node.structures.fields import ALL_BUCKETS
 from sentrio.node.types.hash.expiry import delete_expired
 from sentrio.node.types.hash.value import Hash
@@ -366,8 +368,18 @@ def hgetall(ctx: Session, argv: list[bytes]) -> Reply:
         value = _without_expired(ctx.db, argv[1], value)
     fields = value.fields
     if is_child:
-        return BatchedArray(join_buckets(fields.entries, fields.size), 2 * len(fields), b"%")
+        return BatchedArray(_read_batches(value), 2 * len(fields), b"%")
     return Map(fields.entries(ALL_BUCKETS))
+
+
+def _read_batches(value: Hash) -> Iterator[Reply]:
+    fields = value.fields
+    step = BATCH_BYTES * fields.size // value.memory
+    if not step:  # The values are long, and encoding many at once would take much memory.
+        yield from join_buckets(fields.entries, fields.size)
+        return
+    for start in range(0, fields.size, step):
+        yield Encoded(fields.encode(start, min(start + step, fields.size)))
 
 
 @GROUP.command(

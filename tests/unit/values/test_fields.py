@@ -11,6 +11,7 @@ import pytest
 from sentrio.node.structures.fields import ALL_BUCKETS, PlainFields, make_fields
 from tests.implementations import Implementation
 from tests.unit.values.sizes import measure
+from tests.wire import encode
 
 if TYPE_CHECKING:
     from sentrio.node.native.containers import Fields
@@ -93,6 +94,22 @@ def test_memory(make: Callable[[], Fields], count: int) -> None:
     assert fields.allocated == pytest.approx(measure(fields) - empty, rel=0.02, abs=64)
     if make is not PLAIN:
         assert fields.allocated <= 40 * count + 64
+
+
+@pytest.mark.parametrize("count", [0, 3, 2000])
+def test_encoding(make: Callable[[], Fields], count: int) -> None:
+    draw = Random(count)
+    fields = make()
+    for number in range(count):
+        name = b"%d" % number + draw_text(draw)
+        fields.put(name, draw_text(draw), False)
+        fields.set_deadline(name, number % 2)
+    middle = fields.size // 2
+    for start, stop in ((0, middle), (middle, fields.size)):
+        words = [word for bucket in range(start, stop) for word in fields.entries(bucket)]
+        assert fields.encode(start, stop) == encode(words)
+    with pytest.raises(IndexError):
+        fields.encode(0, fields.size + 1)
 
 
 def test_order_of_a_small_hash(make: Callable[[], Fields]) -> None:
