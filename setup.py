@@ -37,6 +37,8 @@ CORE = [
     "sentrio/cluster/mode/commands/topology.py",
     "sentrio/cluster/mode/endpoints.py",
     "sentrio/cluster/mode/description.py",
+    "sentrio/cluster/mode/node_view.py",
+    "sentrio/cluster/mode/restrictions.py",
     "sentrio/cluster/mode/routing.py",
     "sentrio/cluster/mode/slot_keys.py",
     "sentrio/cluster/mode/slot_stats.py",
@@ -162,13 +164,39 @@ HOT = (
     "node/types/list/value",
     "node/types/set/value",
     "node/types/stream/entry_block",
+    "node/types/string/hyperloglog.",
+    "node/types/zset/geohash",
     "node/types/zset/large_scores",
     "node/types/zset/value",
 )
 # The other modules of common commands. They get enough optimization to inline Python's macros.
-WARM = ("node/engine/", "node/scripting/runner", "node/services/keys/", "node/types/")
-# Calls between modules need no detour through tables if no other library can see the functions.
-COMMON = ["-w", "-fvisibility=hidden", "-fno-asynchronous-unwind-tables"]
+WARM = (
+    "cluster/mode/routing",
+    "cluster/mode/slot_keys",
+    "node/engine/",
+    "node/lua/",
+    "node/replication/backlog",
+    "node/replication/feed",
+    "node/scripting/",
+    "node/services/keys/",
+    "node/services/memory/",
+    "node/services/transactions",
+    "node/structures/",
+    "node/types/",
+)
+# Calls need no detour through a table: neither those between modules, whose functions no other
+# library can see, nor those to Python.
+DIRECT_CALLS = ["-fvisibility=hidden", "-fno-plt"]
+# The functions of Python's API that core/calls.c replaces.
+SHORTCUTS = [
+    "-DPyObject_GetAttr=calls_get_attribute",
+    "-DPyObject_Vectorcall=calls_call",
+    "-DPyObject_VectorcallMethod=calls_call_method",
+]
+COMMON = [
+    *("-w", *DIRECT_CALLS, *SHORTCUTS, "-fno-asynchronous-unwind-tables"),
+    "-ffp-contract=off",  # Distances must equal those of the interpreter on every processor.
+]
 FAST = [*COMMON, "-O2"]
 # Partial redundancies are rare in code that mypyc writes, and looking for them takes long. Clang
 # refuses these options.
@@ -277,10 +305,7 @@ def own_extensions() -> list[Extension]:
     Each is compiled as a single translation unit. So calls between its units are inlined without
     link-time optimization, which not every toolchain has, and Python.h is parsed only once.
     """
-    options = [
-        "-fvisibility=hidden",
-        "-ffp-contract=off",  # Distances must equal those of geohash.py on every processor.
-    ]
+    options = [*DIRECT_CALLS]
     if "-UNDEBUG" not in os.environ.get("CFLAGS", ""):
         options.append("-DNDEBUG")  # Python's own flags may lack it, and CFLAGS replaces them.
     return [
@@ -336,6 +361,7 @@ class ParallelBuild(build_ext):
             jobs = [(path, fast) for path in bundle(hot, "hot")]
             jobs += [(path, MODERATE) for path in bundle(warm, "warm")]
             jobs += [(path, QUICK) for path in bundle(cold, "cold")]
+            jobs.append((str(NATIVE / "core/calls.c"), [*DIRECT_CALLS, f"-I{NATIVE}", "-O2"]))
         with ThreadPoolExecutor(os.cpu_count()) as pool:
             for objects in pool.map(compile_one, jobs):
                 ext.extra_objects += objects
@@ -383,7 +409,9 @@ class BuildCore(build_ext):
         with ProcessPoolExecutor(1, get_context("fork")) as pool:
             translating = pool.submit(
                 mypycify,
-                ["--strict", *core_modules()],
+                # The build may lack trio and the other dependencies, which are then untyped. So
+                # errors in the interpreted modules that the core imports must not count.
+                ["--strict", "--follow-imports=silent", *core_modules()],
                 debug_level="0",
                 multi_file=True,  # one C file for each module, which are bundled later
                 group_name="sentrio",
