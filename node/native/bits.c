@@ -4,10 +4,11 @@
 
 #include <locale.h>
 
+#include "base/number.h"
 #include "base/pyutil.h"
+#include "base/slice.h"
 #include "formats/crc64.h"
 #include "types/bitmap.h"
-#include "types/geohash.h"
 #include "types/hyperloglog.h"
 
 /* checksum(data, crc) */
@@ -59,13 +60,50 @@ bits_add_decimals(PyObject *Py_UNUSED(module), PyObject *const *args, Py_ssize_t
     return PyBytes_FromStringAndSize(text + is_negative_zero, size - is_negative_zero);
 }
 
+typedef struct {
+    double weight;
+    PyObject *element;
+} Weighted;
+
+static int
+bits_compare_weighted(const void *one, const void *other)
+{
+    const Weighted *a = one, *b = other;
+    if (a->weight != b->weight)
+        return a->weight < b->weight ? -1 : 1;
+    return slice_compare(slice_of(a->element), slice_of(b->element));
+}
+
+/* sort_by_weight(elements, weights) */
+static PyObject *
+bits_sort_by_weight(PyObject *Py_UNUSED(module), PyObject *args)
+{
+    PyObject *list, *weights;
+    if (!PyArg_ParseTuple(args, "O!S", &PyList_Type, &list, &weights))
+        return NULL;
+    size_t count = Py_MIN((size_t)Py_SIZE(list), Py_SIZE(weights) / sizeof(double));
+    Weighted *items = PyMem_New(Weighted, count);
+    if (items == NULL)
+        return PyErr_NoMemory();
+    for (size_t at = 0; at < count; at++) {
+        uint64_t bits = number_read_uint(py_bytes_data(weights) + at * sizeof bits, sizeof bits, 0);
+        memcpy(&items[at].weight, &bits, sizeof bits);
+        if (!py_check_bytes("an element", items[at].element = PyList_GET_ITEM(list, at)))
+            return PyMem_Free(items), NULL;
+    }
+    qsort(items, count, sizeof *items, bits_compare_weighted);
+    for (size_t at = 0; at < count; at++)
+        PyList_SET_ITEM(list, at, items[at].element);
+    PyMem_Free(items);
+    Py_RETURN_NONE;
+}
+
 static PyMethodDef module_functions[] = {
     PY_METHOD("checksum", bits_checksum, METH_VARARGS),
     PY_METHOD("add_decimals", bits_add_decimals, METH_FASTCALL),
+    PY_METHOD("sort_by_weight", bits_sort_by_weight, METH_VARARGS),
     PY_METHOD("combine", bitmap_combine, METH_VARARGS),
     PY_METHOD("count", bitmap_count, METH_VARARGS),
-    PY_METHOD("find_near", geohash_find_near, METH_FASTCALL),
-    PY_METHOD("find_run", hll_find_run, METH_FASTCALL),
     PY_METHOD("locate", hll_locate, METH_O),
     PY_METHOD("add_dense", hll_add_dense, METH_FASTCALL),
     PY_METHOD("merge_registers", hll_merge_registers, METH_FASTCALL),

@@ -5,6 +5,7 @@
 
 #include "base/platform.h"
 
+#include "base/number.h"
 #include "base/pyutil.h"
 #include "formats/key_slot.h"
 #include "keyspace/dump.h"
@@ -100,11 +101,11 @@ key_table_find_many(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
                 return NULL;
             }
             hashes[i] = PyObject_Hash(key);
-            __builtin_prefetch(&self->slots[table_slot_index(self, hashes[i])]);
+            PREFETCH(&self->slots[table_slot_index(self, hashes[i])]);
         }
         for (int i = 0; i < batch; i++) {
             entries[i] = self->slots[table_slot_index(self, hashes[i])];
-            __builtin_prefetch(entries[i]);
+            PREFETCH(entries[i]);
         }
         for (int i = 0; i < batch; i++) {
             Entry *entry = entries[i];
@@ -147,14 +148,21 @@ key_table_prefetch_keys(KeyTable *self, PyObject *argv)
             if (!table_check_key(key))
                 return NULL;
             Entry **slot = &self->slots[table_slot_index(self, PyObject_Hash(key))];
-            __builtin_prefetch(pass ? (void *)*slot : (void *)slot, 1);
+            PREFETCH(pass ? (void *)*slot : (void *)slot, 1);
         }
     }
     Py_RETURN_NONE;
 }
 
+static inline void
+key_table_prefetch_entry(Entry *entry)
+{
+    for (int offset = 0; entry != NULL && offset <= 128; offset += 64)
+        PREFETCH((char *)entry + offset, 1);
+}
+
 /* Prefetch the keys of up to TABLE_BATCH_KEYS requests, starting at an index in a list. This
-   guesses that a request's key is its first argument. */
+   guesses that a request's key is its first argument, or for EVAL and FCALL its third. */
 static PyObject *
 key_table_prefetch_requests(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
 {
@@ -169,23 +177,42 @@ key_table_prefetch_requests(KeyTable *self, PyObject *const *args, Py_ssize_t na
     }
     if (self->count == 0)
         Py_RETURN_NONE; /* as always in a router */
-    Entry **slots[TABLE_BATCH_KEYS];
+    Py_hash_t hashes[TABLE_BATCH_KEYS];
+    Entry *entries[TABLE_BATCH_KEYS];
     int found = 0;
     Py_ssize_t end = Py_MIN(PyList_GET_SIZE(args[0]), from + TABLE_BATCH_KEYS);
     for (; from < end; from++) {
         PyObject *argv = PyList_GET_ITEM(args[0], from);
         if (!PyList_Check(argv) || PyList_GET_SIZE(argv) < 2)
             continue;
-        PyObject *key = PyList_GET_ITEM(argv, 1);
+        PyObject *name = PyList_GET_ITEM(argv, 0), *key = PyList_GET_ITEM(argv, 1);
+        if (PyList_GET_SIZE(argv) > 3 && PyBytes_CheckExact(name) && Py_SIZE(name) >= 4) {
+            uint32_t prefix = number_read_uint(py_bytes_data(name), 4, 0) | 0x20202020;
+            if (prefix == 0x6c617665 /* eval */ || prefix == 0x6c616366 /* fcal */)
+                key = PyList_GET_ITEM(argv, 3);
+        }
         if (!PyBytes_CheckExact(key) || PyBytes_GET_SIZE(key) > ALLOC_MAX_SMALL_BYTES)
             continue;
-        slots[found] = &self->slots[table_slot_index(self, PyObject_Hash(key))];
-        __builtin_prefetch(slots[found++]);
+        hashes[found] = PyObject_Hash(key);
+        PREFETCH(&self->slots[table_slot_index(self, hashes[found++])]);
     }
     for (int i = 0; i < found; i++)
-        if (*slots[i] != NULL) {
-            __builtin_prefetch(*slots[i], 1);
-            __builtin_prefetch((char *)*slots[i] + 64, 1);
+        key_table_prefetch_entry(entries[i] = self->slots[table_slot_index(self, hashes[i])]);
+    /* Each round follows all chains one step, to the entries that the last round has requested. */
+    for (int round = 0; round < 3; round++)
+        for (int i = 0; i < found; i++) {
+            Entry *entry = entries[i];
+            if (entry == NULL)
+                continue;
+            if (entry->hash_bits != (uint32_t)hashes[i]) {
+                key_table_prefetch_entry(entries[i] = entry->next);
+                continue;
+            }
+            if (entry->deadline_index >= 0)
+                PREFETCH(&self->deadlines[entry->deadline_index]);
+            if (entry_is_external(entry))
+                PREFETCH(entry_object(entry), 1);
+            entries[i] = NULL;
         }
     Py_RETURN_NONE;
 }
@@ -292,8 +319,13 @@ key_table_take(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
     Entry **link = table_find(self, key), *entry = *link;
     if (entry == NULL)
         Py_RETURN_NONE;
-    PyObject *value = entry_is_packed(entry) && args[1] == Py_True ? packing_unpack(self, entry)
-                                                                   : entry_load_value(entry);
+    PyObject *value;
+    if (args[1] != Py_True && !entry_is_external(entry) && !entry_is_packed(entry))
+        value = PyBytes_FromStringAndSize(NULL, 0);
+    else if (args[1] == Py_True && entry_is_packed(entry))
+        value = packing_unpack(self, entry);
+    else
+        value = entry_load_value(entry);
     if (value == NULL)
         return NULL;
     link = table_find(self, key); /* Unpacking has run Python code. */
@@ -364,8 +396,8 @@ key_table_set_deadline(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
 {
     if (!py_check_nargs(nargs, 2))
         return NULL;
-    int64_t deadline = PyLong_AsLongLong(args[1]);
-    if (deadline == -1 && PyErr_Occurred())
+    int64_t deadline;
+    if (!py_read_int64(args[1], &deadline))
         return NULL;
     Entry *entry = key_table_require(self, args[0]);
     if (entry == NULL)
@@ -422,6 +454,7 @@ static PyMethodDef key_table_methods[] = {
     PY_METHOD("replace", key_table_replace, METH_FASTCALL),
     PY_METHOD("prefetch_keys", key_table_prefetch_keys, METH_O),
     PY_METHOD("prefetch_requests", key_table_prefetch_requests, METH_FASTCALL),
+    PY_METHOD("prefetch_slots", scan_prefetch, METH_FASTCALL),
     PY_METHOD("take", key_table_take, METH_FASTCALL),
     PY_METHOD("drain", key_table_drain, METH_O),
     PY_METHOD("defragment", scan_defragment, METH_VARARGS),
@@ -432,7 +465,7 @@ static PyMethodDef key_table_methods[] = {
     PY_METHOD("set_deadline", key_table_set_deadline, METH_FASTCALL),
     PY_METHOD("drop_deadline", key_table_drop_deadline, METH_O),
     PY_METHOD("expiring_key", scan_expiring, METH_O),
-    PY_METHOD("sample", scan_sample, METH_VARARGS),
+    PY_METHOD("clocks", scan_clocks, METH_VARARGS),
     PY_METHOD("random_key", scan_random_key, METH_O),
     PY_METHOD("rows", scan_rows, METH_VARARGS),
     PY_METHOD("keys", scan_keys, METH_VARARGS),

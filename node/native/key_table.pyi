@@ -125,8 +125,14 @@ class KeyTable:
     def prefetch_requests(self, requests: list[list[bytes]], at: int, /) -> None:
         """Prefetch the slots for up to 32 requests from ``at`` on, taking argv[1] as the key."""
 
+    def prefetch_slots(self, slot: int, count: int, /) -> None:
+        """Prefetch the keys of up to 32 slots, and complete a call for those before them."""
+
     def take(self, key: bytes, keep: bool, /) -> Value | None:
-        """Remove a key and return its value. Unless ``keep``, a packed one is returned as bytes."""
+        """Remove a key and return its value.
+
+        Unless ``keep``, a packed value is returned as bytes, and a short string as an empty one.
+        """
 
     def drain(self, budget: int, /) -> list[Value]:
         """Free about ``budget`` keys. Return their collection and bytearray objects."""
@@ -211,10 +217,10 @@ class KeyTable:
         When a key loses its deadline, the last key moves into its position.
         """
 
-    def sample(self, fraction: float, max_count: int, /) -> list[KeyInfo]:
-        """Return up to ``max_count`` keys from consecutive slots; fewer if the table is sparse.
+    def clocks(self, slot: int, count: int, /) -> bytes:
+        """Return the access clocks of the next ``count`` keys, in the order of :meth:`keys`.
 
-        ``fraction``, in [0, 1), selects the first slot.
+        Each is a little-endian 32-bit number. The first slot follows the last.
         """
 
     def random_key(self, random: Random, /) -> bytes:

@@ -23,6 +23,12 @@ _LAST_DECIMALS: Final = [digits.rstrip(b"0") for digits in PADDED_DIGITS]
 _ONLY_DECIMALS: Final = [b"." + digits for digits in _LAST_DECIMALS]
 
 
+def fits_integer(number: int) -> bool:
+    """Return whether a number fits into a signed 64-bit integer."""
+    # Compiled code makes objects of both numbers to compare with one of more than 62 bits.
+    return -(1 << 61) < number < 1 << 61 or MIN_INTEGER <= number <= MAX_INTEGER
+
+
 def parse_integer(text: bytes) -> int | None:
     """Return the 64-bit signed integer in a text, or None if it is not one.
 
@@ -71,15 +77,9 @@ def is_integer(text: bytes) -> bool:
 
 
 def format_integer(number: i64) -> bytes:
-    """Format a 64-bit integer. Below one billion, this is several times faster than `%d`."""
+    """Format a 64-bit integer."""
     if 0 <= number < 1000:
         return DIGITS[number]
-    if 0 <= number < 1_000_000:
-        return DIGITS[number // 1000] + PADDED_DIGITS[number % 1000]
-    if 0 <= number < 1_000_000_000:
-        thousands: i64 = number // 1000
-        head = DIGITS[thousands // 1000] + PADDED_DIGITS[thousands % 1000]
-        return head + PADDED_DIGITS[number % 1000]
     large: int = number  # mypyc formats an `int` faster than an `i64`
     return b"%d" % large
 
@@ -88,7 +88,7 @@ _POWERS: Final = [10.0**places for places in range(18)]
 _MAX_EXACT_INTEGER: Final = 9007199254740992  # 2**53
 
 
-def _parse_decimal(text: bytes) -> float:
+def parse_decimal(text: bytes) -> float:
     """Return the double in a plain decimal of about 16 digits at most, or NaN for any other text.
 
     The digits and the power of ten that divides them are both exact as doubles, so a single
@@ -121,13 +121,13 @@ def _parse_decimal(text: bytes) -> float:
 
 def is_decimal(text: bytes) -> bool:
     """Return whether a text is a short number without an exponent, such as ``-1.5``."""
-    number = _parse_decimal(text)
+    number = parse_decimal(text)
     return number == number
 
 
 def to_double(text: bytes) -> float:
     """Return the double in a text. Raises ValueError for invalid text, as the slower ``float``."""
-    number = _parse_decimal(text)
+    number = parse_decimal(text)
     return number if number == number else float(text)
 
 
@@ -144,7 +144,7 @@ def parse_float(text: bytes) -> float | None:
     empty text, surrounding spaces, finite numbers too large for a double, and numbers other than
     zero that are too small for one (`getDoubleFromObject`).
     """
-    number = _parse_decimal(text)
+    number = parse_decimal(text)
     if number == number:
         return number
     try:
@@ -188,7 +188,7 @@ def parse_bound(text: bytes) -> tuple[float, bool] | None:
     exclusive = len(text) > 0 and text[0] == 40  # "("
     if exclusive:
         text = text[1:]
-    number = _parse_decimal(text)
+    number = parse_decimal(text)
     if number == number:
         return number, exclusive
     if text in (b"-inf", b"+inf"):

@@ -52,6 +52,7 @@ class Error:
         self.text = text
 
 
+@mypyc_attr(acyclic=True, free_list_len=1)
 class Map:
     """A RESP3 map, or a flat array in RESP2. ``items`` alternates keys and values."""
 
@@ -61,6 +62,7 @@ class Map:
         self.items = items
 
 
+@mypyc_attr(acyclic=True, free_list_len=1)
 class SetReply:
     """A RESP3 set, or an array in RESP2."""
 
@@ -377,7 +379,8 @@ encode_plain: Final[Callable[[int, list[Reply], int], bytes | None]] = choose_ve
 )
 """Encode an aggregate at once, given its first byte, its items and the protocol.
 
-Return None unless the items are strings, 64-bit integers, nulls, and arrays of these."""
+Return None unless the items are strings, 64-bit integers, doubles with at most six decimals,
+nulls, and arrays of these."""
 
 make_argument: Final[Callable[[int, bytes, int], Argument]] = choose_version(
     "Argument", PlainArgument

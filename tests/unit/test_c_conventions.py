@@ -42,6 +42,11 @@ def test_a_unit_includes_its_own_header_first() -> None:
         assert strip_comments(path.read_text()).startswith(f'#include "{own}"\n'), path
 
 
+def test_no_prefetch_is_left_for_the_compiler_to_remove() -> None:
+    users = [path for path in HEADERS + SOURCES if "__builtin_prefetch" in path.read_text()]
+    assert users == [NATIVE / "base/platform.h"], "use PREFETCH"
+
+
 @pytest.mark.slow
 def test_every_file_compiles_alone_without_warnings() -> None:
     if not shutil.which("cc"):

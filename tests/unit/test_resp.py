@@ -258,6 +258,18 @@ def test_an_array_is_its_items_one_after_another(protocol: int) -> None:
         assert encode(Map(items * 2), protocol) == b"%b\r\n%b" % (head, body * 2)
 
 
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_a_double_has_the_same_text_inside_an_array(protocol: int) -> None:
+    draw = random.Random(protocol)
+    numbers = [0.0, 1e-6, 5e-7, 4e9, 3999999999.999999, 2.0**62, 2.0**63, 1e300, float("inf")]
+    numbers += [
+        round(draw.random() * 10.0 ** draw.randrange(-3, 12), draw.randrange(9))
+        for _ in range(20_000)
+    ]
+    for number in numbers + [-number for number in numbers]:
+        assert encode([number], protocol) == b"*1\r\n" + encode(number, protocol)
+
+
 def test_integers_of_any_length() -> None:
     for digits in range(20):
         for number in (10**digits - 1, 10**digits, 10**digits + 1, 2047, 2048, 1000 * digits + 7):

@@ -28,6 +28,14 @@
 #define FORCE_INLINE inline __attribute__((always_inline))
 #endif
 
+/* Takes an address, and 1 if it will be written to. GCC removes all calls of a function that only
+   prefetches, unless it has a side effect such as this asm (findings/gcc-prefetch.sh). */
+#define PREFETCH(...)                    \
+    __extension__({                      \
+        __builtin_prefetch(__VA_ARGS__); \
+        __asm__ volatile("");            \
+    })
+
 #define UNLIKELY(condition) __builtin_expect(!!(condition), 0)
 
 #endif

@@ -68,13 +68,24 @@ py_read_ssize(PyObject *number, Py_ssize_t *value)
     return *value != -1 || !PyErr_Occurred();
 }
 
-/* Like py_read_ssize(), for an argument that is the same object in most calls. */
+/* Like py_read_ssize(), for 64 bits. PyLong_AsLongLong() is slow for numbers above 2**30. */
+static inline int
+py_read_int64(PyObject *number, int64_t *value)
+{
+    int overflow;
+    *value = PyLong_AsLongLongAndOverflow(number, &overflow);
+    if (overflow)
+        PyErr_SetString(PyExc_OverflowError, "int too big to convert");
+    return *value != -1 || !PyErr_Occurred();
+}
+
+/* Like py_read_int64(), for an argument that is the same object in most calls. */
 static inline int
 py_read_cached_int(PyIntCache *cache, PyObject *number, int64_t *value)
 {
     if (number != cache->object) {
-        int64_t converted = PyLong_AsLongLong(number);
-        if (converted == -1 && PyErr_Occurred())
+        int64_t converted;
+        if (!py_read_int64(number, &converted))
             return 0;
         cache->value = converted;
         Py_XSETREF(cache->object, Py_NewRef(number));

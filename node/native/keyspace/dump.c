@@ -120,7 +120,7 @@ dump_slots(KeyTable *self, Py_ssize_t index, Py_ssize_t max_count, int64_t clock
            && PyList_GET_SIZE(others) < max_count;
          index++) {
         if (index + 4 < self->size)
-            __builtin_prefetch(self->slots[index + 4]);
+            PREFETCH(self->slots[index + 4]);
         for (Entry *entry = self->slots[index]; ok && entry != NULL; entry = entry->next) {
             if (dump_is_simple(entry) && to < chunk + DUMP_CHUNK_BYTES) {
                 to = write(self, entry, clock, may_compress, to);

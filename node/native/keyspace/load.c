@@ -78,7 +78,7 @@ load_insert_batch(KeyTable *self, const LoadRecord *batch, int count, PyObject *
     int done = 0;
     for (int at = 0; at < count; at++) {
         const Entry *entry = self->slots[table_slot_index(self, batch[at].hash)];
-        __builtin_prefetch(entry);
+        PREFETCH(entry);
     }
     for (; done < count; done++) {
         Entry *entry = batch[done].entry;
@@ -145,7 +145,7 @@ load_records(KeyTable *self, PyObject *args)
              count < TABLE_BATCH_KEYS && load_read_record(self, &source, at, &batch[count]);
              count++) {
             at = batch[count].end;
-            __builtin_prefetch(&self->slots[table_slot_index(self, batch[count].hash)]);
+            PREFETCH(&self->slots[table_slot_index(self, batch[count].hash)]);
         }
         inserted = PyErr_Occurred() ? 0 : load_insert_batch(self, batch, count, entries);
         if (inserted)

@@ -246,8 +246,12 @@ packing_prefetch(KeyTable *self, const RecentValues *recent)
 {
     uint32_t next = recent->ring[recent->oldest];
     uint32_t later = recent->ring[(recent->oldest + 1) % PACKING_RING_SIZE];
-    __builtin_prefetch(self->slots[table_slot_index(self, next)]);
-    __builtin_prefetch(&self->slots[table_slot_index(self, later)]);
+    uint32_t last = recent->ring[(recent->oldest + 2) % PACKING_RING_SIZE];
+    Entry *entry = self->slots[table_slot_index(self, next)];
+    if (entry != NULL)
+        PREFETCH(entry->value_size == ENTRY_OBJECT ? (void *)entry_object(entry) : entry->next);
+    PREFETCH(self->slots[table_slot_index(self, later)]);
+    PREFETCH(&self->slots[table_slot_index(self, last)]);
 }
 
 /* Pack the oldest value, and reuse its object for the packed value of `entry`. This is much faster

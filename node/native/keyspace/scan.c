@@ -6,16 +6,8 @@
 
 #define SCAN_MAX_SAMPLED_CHAIN 16 /* Keys further down a chain are never picked at random. */
 #define SCAN_MAX_SLOTS_PER_KEY 10 /* that one call visits for each key that it should return */
+#define SCAN_PREFETCH_SLOTS 8
 #define SCAN_END ((int64_t)1 << 32)
-
-/* Return the tuple (key, deadline or None, clock). On failure, return NULL with an exception
-   set. */
-static PyObject *
-scan_describe(const KeyTable *self, Entry *entry)
-{
-    return Py_BuildValue("NNk", entry_load_key(entry), table_load_deadline(self, entry),
-                         (unsigned long)entry->clock);
-}
 
 PyObject *
 scan_describe_row(KeyTable *self, Entry *entry)
@@ -39,34 +31,9 @@ scan_expiring(KeyTable *self, PyObject *number)
         PyErr_SetString(PyExc_IndexError, "not so many keys have a deadline");
         return NULL;
     }
-    return scan_describe(self, self->expiring[index]);
-}
-
-PyObject *
-scan_sample(KeyTable *self, PyObject *args)
-{
-    double fraction;
-    Py_ssize_t max_count;
-    if (!PyArg_ParseTuple(args, "dn", &fraction, &max_count) || !py_check_fraction(fraction))
-        return NULL;
-    PyObject *found = PyList_New(0);
-    Py_ssize_t index = fraction * self->size;
-    Py_ssize_t visits = max_count < self->size / SCAN_MAX_SLOTS_PER_KEY
-                            ? max_count * SCAN_MAX_SLOTS_PER_KEY
-                            : self->size;
-    for (; found != NULL && visits > 0; visits--) {
-        for (Entry *entry = self->slots[index]; entry != NULL; entry = entry->next) {
-            if (PyList_GET_SIZE(found) >= max_count)
-                return found;
-            if (!py_list_append_new(found, scan_describe(self, entry))) {
-                Py_DECREF(found);
-                return NULL;
-            }
-        }
-        if (++index == self->size)
-            index = 0;
-    }
-    return found;
+    Entry *entry = self->expiring[index];
+    return Py_BuildValue("NNk", entry_load_key(entry), table_load_deadline(self, entry),
+                         (unsigned long)entry->clock);
 }
 
 /* Call random.random(). On failure, return 0 with an exception set. */
@@ -104,6 +71,30 @@ scan_random_key(KeyTable *self, PyObject *random)
 
 /* Iteration by slot. */
 
+/* Prefetch the first entries of `count` slots, and the second entries of as many slots before. */
+static void
+scan_prefetch_range(const KeyTable *self, size_t start, size_t count)
+{
+    for (size_t at = start - count; at != start + count; at++) {
+        Entry *entry = at < (size_t)self->size ? self->slots[at] : NULL;
+        if (entry != NULL && (Py_ssize_t)(at - start) < 0)
+            entry = entry->next;
+        PREFETCH(entry);
+        PREFETCH((void *)((uintptr_t)entry + offsetof(Entry, data) + 16));
+    }
+}
+
+PyObject *
+scan_prefetch(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
+{
+    Py_ssize_t start, count;
+    if (!py_check_nargs(nargs, 2) || !py_read_ssize(args[0], &start)
+        || !py_read_ssize(args[1], &count))
+        return NULL;
+    scan_prefetch_range(self, start, Py_MIN((size_t)count, TABLE_BATCH_KEYS));
+    Py_RETURN_NONE;
+}
+
 /* Return the next slot, and a list of rows or keys, for the arguments (slot, max_count). */
 static PyObject *
 scan_slots(KeyTable *self, PyObject *args, int as_rows)
@@ -119,8 +110,8 @@ scan_slots(KeyTable *self, PyObject *args, int as_rows)
     if (found == NULL)
         return NULL;
     for (; index < self->size && PyList_GET_SIZE(found) < max_count; index++) {
-        if (index + 4 < self->size)
-            __builtin_prefetch(self->slots[index + 4]);
+        if (index % SCAN_PREFETCH_SLOTS == 0)
+            scan_prefetch_range(self, index + 2 * SCAN_PREFETCH_SLOTS, SCAN_PREFETCH_SLOTS);
         for (Entry *entry = self->slots[index]; entry != NULL; entry = entry->next) {
             PyObject *item = as_rows ? scan_describe_row(self, entry) : entry_load_key(entry);
             if (!py_list_append_new(found, item)) {
@@ -129,7 +120,7 @@ scan_slots(KeyTable *self, PyObject *args, int as_rows)
             }
         }
     }
-    return Py_BuildValue("nN", index, found);
+    return py_pair_new(PyLong_FromSsize_t(index), found);
 }
 
 PyObject *
@@ -142,6 +133,29 @@ PyObject *
 scan_keys(KeyTable *self, PyObject *args)
 {
     return scan_slots(self, args, 0);
+}
+
+PyObject *
+scan_clocks(KeyTable *self, PyObject *args)
+{
+    Py_ssize_t index, count;
+    if (!PyArg_ParseTuple(args, "nn", &index, &count))
+        return NULL;
+    if (index < 0 || count < 0 || count > self->count)
+        return PyErr_Format(PyExc_IndexError, "no such keys");
+    PyObject *clocks = PyBytes_FromStringAndSize(NULL, count * sizeof(uint32_t));
+    if (clocks == NULL)
+        return NULL;
+    unsigned char *to = py_bytes_data(clocks);
+    for (; count > 0; index++) {
+        if (index >= self->size)
+            index = 0;
+        for (Entry *entry = self->slots[index]; entry && count; entry = entry->next) {
+            to = number_write_uint(to, entry->clock, sizeof entry->clock, 0);
+            count--;
+        }
+    }
+    return clocks;
 }
 
 /* SCAN. */
@@ -236,13 +250,11 @@ scan_from_cursor(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
                 return NULL;
             }
             if (next >= 0)
-                return Py_BuildValue("LN", (long long)next, keys);
+                return py_pair_new(PyLong_FromLongLong(next), keys);
         }
         position = start + width;
-        if (position >= SCAN_END)
-            return Py_BuildValue("LN", 0LL, keys);
-        if (PyList_GET_SIZE(keys) >= max_count || !--visits)
-            return Py_BuildValue("LN", (long long)position, keys);
+        if (position >= SCAN_END || PyList_GET_SIZE(keys) >= max_count || !--visits)
+            return py_pair_new(PyLong_FromLongLong(position % SCAN_END), keys);
     }
 }
 
@@ -268,7 +280,7 @@ scan_defragment(KeyTable *self, PyObject *args)
     if (!PyArg_ParseTuple(args, "nO!O!", &at, &PyList_Type, &lists, &PyList_Type, &values))
         return NULL;
     for (size_t end = at + HEAP_MAX_VISITS; at < end && at < size; at++) {
-        __builtin_prefetch(self->slots[Py_MIN(at + 8, size - 1)]);
+        PREFETCH(self->slots[Py_MIN(at + 8, size - 1)]);
         for (Entry **link = &self->slots[at], *old; (old = *link) != NULL; link = &(*link)->next) {
             PyObject **indexed = Py_REFCNT(old) == 2 ? scan_find_indexed(old, lists) : NULL;
             if (Py_REFCNT(old) == 1 || indexed != NULL)

@@ -19,13 +19,10 @@
    failure, return NULL with an exception set. */
 PyObject *scan_describe_row(KeyTable *self, Entry *entry);
 
-/* timed(index) */
+/* expiring_key(position) */
 PyObject *scan_expiring(KeyTable *self, PyObject *number);
 
-/* sample(fraction, max_count) */
-PyObject *scan_sample(KeyTable *self, PyObject *args);
-
-/* pick(random) */
+/* random_key(random) */
 PyObject *scan_random_key(KeyTable *self, PyObject *random);
 
 /* rows(slot, max_count) */
@@ -33,6 +30,12 @@ PyObject *scan_rows(KeyTable *self, PyObject *args);
 
 /* keys(slot, max_count) */
 PyObject *scan_keys(KeyTable *self, PyObject *args);
+
+/* prefetch_slots(slot, count) */
+PyObject *scan_prefetch(KeyTable *self, PyObject *const *args, Py_ssize_t nargs);
+
+/* clocks(slot, count) */
+PyObject *scan_clocks(KeyTable *self, PyObject *args);
 
 /* scan(cursor, count) */
 PyObject *scan_from_cursor(KeyTable *self, PyObject *const *args, Py_ssize_t nargs);

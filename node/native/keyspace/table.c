@@ -162,7 +162,7 @@ table_split(KeyTable *self)
     Py_ssize_t upper = self->size, lower = upper - ((self->mask + 1) >> 1);
     Entry *entry = self->slots[lower], *stays = NULL, *moves = NULL, *next;
     if (lower + TABLE_PREFETCH_DISTANCE < self->size) /* Entries are scattered in memory. */
-        __builtin_prefetch(self->slots[lower + TABLE_PREFETCH_DISTANCE], 1);
+        PREFETCH(self->slots[lower + TABLE_PREFETCH_DISTANCE], 1);
     for (; entry != NULL; entry = next) {
         next = entry->next;
         Entry **to = (entry->hash_bits & self->mask) == upper ? &moves : &stays;

@@ -196,8 +196,9 @@ machine_to_argument(lua_State *L, int index, int kind, int depth)
             return PyFloat_FromDouble(number);
         unsigned char digits[NUMBER_MAX_DOUBLE_BYTES];
         size_t size;
-        if (number > -1e15 && number < 1e15 && number == (double)(int64_t)number && number != 0)
-            size = number_write_int(digits, (int64_t)number) - digits;
+        int64_t whole;
+        if (fabs(number) < 1e15 && number_is_integer(number, &whole))
+            size = number_write_int(digits, whole) - digits;
         else
             size = snprintf((char *)digits, sizeof digits, "%.17g", number);
         return PyBytes_FromStringAndSize((char *)digits, size);

@@ -6,6 +6,25 @@
 
 #define REPLY_MAX_DEPTH 8
 
+/* Write a double as format_double() in number.py does, if it is whole or has at most six decimals.
+   Return the size of the output, or 0 for any other. Uses up to NUMBER_MAX_DOUBLE_BYTES. */
+static size_t
+reply_format_double(unsigned char *to, double value)
+{
+    int64_t number;
+    if (number_is_integer(value, &number))
+        return number_write_int(to, number) - to;
+    if (!(fabs(value) < 4e9) || !(number = fabs(value) * 1e6 + 0.5) || number / 1e6 != fabs(value))
+        return 0;
+    *to = '-';
+    unsigned char *point = number_write_int(to + (value < 0), number / 1000000);
+    unsigned char *end = number_write_int(point, 1000000 + number % 1000000);
+    *point = '.'; /* in place of the 1 that has kept the leading zeros */
+    while (end[-1] == '0')
+        end--;
+    return end - to;
+}
+
 /* Return the size of a list's encoding, or -1 if it has an item of another kind. */
 static Py_ssize_t
 reply_measure(PyObject *items, int is_resp3, int depth)
@@ -22,6 +41,11 @@ reply_measure(PyObject *items, int is_resp3, int depth)
             if (!overflow)
                 more =
                     number < 0 ? resp_header_size(-(uint64_t)number) + 1 : resp_header_size(number);
+        } else if (PyFloat_CheckExact(item)) {
+            unsigned char text[NUMBER_MAX_DOUBLE_BYTES];
+            size_t length = reply_format_double(text, PyFloat_AS_DOUBLE(item));
+            if (length)
+                more = (is_resp3 ? 1 : resp_header_size(length)) + length + 2;
         } else if (item == Py_None) {
             more = is_resp3 ? 3 : 5;
         } else if (PyList_CheckExact(item) && depth < REPLY_MAX_DEPTH) {
@@ -44,10 +68,23 @@ reply_write_items(unsigned char *to, PyObject *items, int is_resp3)
         } else if (PyList_CheckExact(item)) {
             to = resp_write_header(to, '*', PyList_GET_SIZE(item));
             to = reply_write_items(to, item, is_resp3);
+        } else if (PyFloat_CheckExact(item)) {
+            unsigned char text[NUMBER_MAX_DOUBLE_BYTES];
+            size_t length = reply_format_double(text, PyFloat_AS_DOUBLE(item));
+            if (is_resp3)
+                *to++ = ',';
+            else
+                to = resp_write_header(to, '$', length);
+            memcpy(to, text, length);
+            memcpy(to + length, "\r\n", 2);
+            to += length + 2;
         } else {
+            int overflow;
             *to++ = item != Py_None ? ':' : is_resp3 ? '_' : '$';
-            if (item != Py_None || !is_resp3)
-                to = number_write_int(to, item == Py_None ? -1 : PyLong_AsLongLong(item));
+            if (item != Py_None)
+                to = number_write_int(to, PyLong_AsLongLongAndOverflow(item, &overflow));
+            else if (!is_resp3)
+                to = number_write_int(to, -1);
             *to++ = '\r';
             *to++ = '\n';
         }

@@ -311,8 +311,8 @@ fields_set_deadline(Buckets *self, PyObject *const *args, Py_ssize_t nargs)
         PyErr_SetString(PyExc_TypeError, "set_time takes a field and a time");
         return NULL;
     }
-    int64_t deadline = PyLong_AsLongLong(args[1]);
-    if ((deadline == -1 && PyErr_Occurred()) || !fields_find(self, args[0], &position))
+    int64_t deadline;
+    if (!py_read_int64(args[1], &deadline) || !fields_find(self, args[0], &position))
         return NULL;
     if (position.entry == NULL) {
         PyErr_SetObject(PyExc_KeyError, args[0]);

@@ -74,39 +74,6 @@ hll_add_dense(PyObject *Py_UNUSED(module), PyObject *const *args, Py_ssize_t nar
     Py_RETURN_TRUE;
 }
 
-PyObject *
-hll_find_run(PyObject *Py_UNUSED(module), PyObject *const *args, Py_ssize_t nargs)
-{
-    if (nargs != 2 || !PyByteArray_Check(args[0])) {
-        PyErr_SetString(PyExc_TypeError, "find_run takes a bytearray and an integer");
-        return NULL;
-    }
-    long index = PyLong_AsLong(args[1]);
-    if (index == -1 && PyErr_Occurred())
-        return NULL;
-    const unsigned char *value = (const unsigned char *)PyByteArray_AS_STRING(args[0]);
-    int64_t size = PyByteArray_GET_SIZE(args[0]), at = HLL_HEADER_BYTES, before = at, first = 0;
-    while (at < size) {
-        int64_t span, width = 1;
-        if (value[at] & 0x80) {
-            span = (value[at] & 3) + 1;
-        } else if (value[at] & 0x40) {
-            if (at + 1 == size)
-                break;
-            span = ((value[at] & 0x3f) << 8 | value[at + 1]) + 1;
-            width = 2;
-        } else {
-            span = value[at] + 1;
-        }
-        if (index < first + span)
-            return PyLong_FromLongLong(at | before << 20 | first << 40);
-        before = at;
-        at += width;
-        first += span;
-    }
-    return PyLong_FromLong(-1);
-}
-
 /* Read bytes or a bytearray. On failure, return 0 with an exception set. */
 static int
 hll_read_string(PyObject *value, const unsigned char **data, Py_ssize_t *size)

@@ -20,9 +20,6 @@ PyObject *hll_locate(PyObject *module, PyObject *element);
 /* add_dense(value, element): add an element, and return whether a register has changed. */
 PyObject *hll_add_dense(PyObject *module, PyObject *const *args, Py_ssize_t nargs);
 
-/* find_run(value, index): find the sparse run that holds a register. */
-PyObject *hll_find_run(PyObject *module, PyObject *const *args, Py_ssize_t nargs);
-
 /* merge_registers(registers, value): raise registers to those of a HyperLogLog. Return False if
    that is corrupt. */
 PyObject *hll_merge_registers(PyObject *module, PyObject *const *args, Py_ssize_t nargs);

@@ -218,7 +218,7 @@ ranking_to_list(SortedList *self, size_t start, size_t stop,
     for (size_t done = 0, count; done < stop - start; done += count) {
         const SortedListEntry *entries = sorted_list_next(&iterator, stop - start - done, &count);
         for (size_t i = 0; i < count; i++) /* Members are scattered in memory. */
-            __builtin_prefetch(entries[i].member);
+            PREFETCH(entries[i].member);
         for (size_t i = 0; i < count; i++)
             if (!py_list_fill(&list, done + i, load(&entries[i])))
                 return NULL;
