@@ -19,9 +19,9 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, cast
 
 from sentrio.node.keyspace.key_index import KeyIndex
-from sentrio.node.keyspace.key_table import make_table, object_memory
+from sentrio.node.keyspace.key_table import object_memory
 from sentrio.node.keyspace.value_index import ValueIndex
-from sentrio.node.keyspace.watches import Watch, fail_watches
+from sentrio.node.keyspace.watches import Watch, WatchedKeys, fail_watches
 from sentrio.node.structures.collection import Collection, Packable, Value
 
 if TYPE_CHECKING:
@@ -83,9 +83,6 @@ class Database:
         "index",
         "keyspace",
         "table",
-        "_find",
-        "_read",
-        "_probe",
         "value_memory",
         "value_indexes",
         "watches",
@@ -102,7 +99,7 @@ class Database:
 
         # The data. SWAPDB exchanges these fields with those of another database.
         self.table: KeyTable
-        self.use_table(make_table(keyspace.packer))
+        self.use_table(keyspace.tables[index])
         self.value_memory = 0  # bytes of collections, strings changed in place, and indexes
         # The indexes of data types, by the class of their values. Empty ones are removed.
         self.value_indexes: dict[type, ValueIndex] = {}
@@ -111,7 +108,7 @@ class Database:
         self.expire_cursor = 0  # where active expiry continues, a position in `table.expiring_key`
 
         # Fields that SWAPDB leaves in place.
-        self.watches: dict[bytes, dict[Watch, None]] = {}  # by watched key; no empty dicts
+        self.watches: dict[bytes, dict[WatchedKeys, Watch]] = {}  # by key; no empty dicts
         self.has_observers = False  # changes must go through `_report_change`
         # The keys that clients are blocked on, each with the number of clients that must also be
         # woken when the key is deleted or replaced. `Blocking` tracks the clients.
@@ -120,10 +117,7 @@ class Database:
 
     def use_table(self, table: KeyTable) -> None:
         """Replace the table of keys. The caller accounts for their values."""
-        self.table = table
-        self._find = table.find  # Looking up the method would take longer than finding a key.
-        self._read = table.read
-        self._probe = table.probe
+        self.table = self.keyspace.tables[self.index] = table
 
     @property
     def count(self) -> int:
@@ -149,7 +143,7 @@ class Database:
         """
         keyspace = self.keyspace
         touch = keyspace.touches_keys and keyspace.lru
-        return self._count_read(key, self._find(key, keyspace.boxed_now, touch))
+        return self._count_read(key, self.table.find(key, keyspace.boxed_now, touch))
 
     def view(self, key: bytes) -> Value | None:
         """Like :meth:`find`, but faster for small collections, which stay packed.
@@ -159,12 +153,12 @@ class Database:
         """
         keyspace = self.keyspace
         touch = keyspace.touches_keys and keyspace.lru
-        return self._count_read(key, self._read(key, keyspace.boxed_now, touch))
+        return self._count_read(key, self.table.read(key, keyspace.boxed_now, touch))
 
     def exists(self, key: bytes) -> bool:
         """Return whether ``key`` exists. Counts a hit or a miss, but leaves its access clock."""
         keyspace = self.keyspace
-        if self._probe(key, keyspace.boxed_now, False) or self._find_expired(key) is not None:
+        if self.table.probe(key, keyspace.boxed_now, False) or self._find_expired(key) is not None:
             keyspace.statistics.hits += 1
             return True
         self._count_miss(key)
@@ -207,7 +201,7 @@ class Database:
         Updates the key's access clock, but counts neither a hit nor a miss.
         """
         keyspace = self.keyspace
-        value = self._find(key, keyspace.boxed_now, keyspace.touches_keys and keyspace.lru)
+        value = self.table.find(key, keyspace.boxed_now, keyspace.touches_keys and keyspace.lru)
         if value is None:
             value = self._find_expired(key)
         if keyspace.lfu and value is not None:
@@ -221,7 +215,7 @@ class Database:
         """
         keyspace = self.keyspace
         touch = keyspace.touches_keys and keyspace.lru
-        if not self._probe(key, keyspace.boxed_now, touch) and self._find_expired(key) is None:
+        if not self.table.probe(key, keyspace.boxed_now, touch) and self._find_expired(key) is None:
             return False
         if keyspace.lfu:
             self._update_lfu(key)
@@ -431,7 +425,8 @@ class Database:
         value = self.take(key, False)
         if value is None:
             return False
-        self.keyspace.trash.discard(value)
+        if type(value) is not bytes:
+            self.keyspace.trash.discard(value)
         return True
 
     def take(self, key: bytes, keep: bool = True) -> Value | None:
@@ -447,10 +442,10 @@ class Database:
             self.signal_ready(key)
         if self.value_indexes:
             self._unindex(key)
-        if isinstance(value, Collection):
-            self.value_memory -= value.accounted
-        elif type(value) is bytearray:
+        if type(value) is bytearray:
             self.value_memory -= object_memory(value)
+        elif type(value) is not bytes and isinstance(value, Collection):
+            self.value_memory -= value.accounted
         if entry is not None:
             assert self.key_index is not None
             self.value_memory += self.key_index.discard(entry)
@@ -606,7 +601,7 @@ class Database:
     def update_observers(self) -> None:
         """Recompute `has_observers`, after watches, observers or the eviction policy changed."""
         keyspace = self.keyspace
-        self.has_observers = keyspace.lrm or bool(keyspace.key_observers) or bool(self.watches)
+        self.has_observers = keyspace.lrm or len(keyspace.key_observers) + len(self.watches) > 0
 
     def _report_change(self, key: bytes) -> None:
         """Update the LRM clock of a changed key, fail its watches and notify the observers."""

@@ -157,6 +157,9 @@ class PlainTable:
     def prefetch_requests(self, requests: list[list[bytes]], at: int) -> None:
         pass
 
+    def prefetch_slots(self, slot: int, count: int) -> None:
+        pass
+
     def take(self, key: bytes, keep: bool) -> Value | None:
         entry = self._entries.get(key)
         if entry is None:
@@ -258,17 +261,13 @@ class PlainTable:
         return scan_buckets(buckets.__getitem__, self._entries.mask, self.size, cursor, count)
 
     def expiring_key(self, position: int) -> KeyInfo:
-        return _key_info(self._expiring[position])
+        entry = self._expiring[position]
+        return entry.key, entry.deadline, entry.clock
 
-    def sample(self, fraction: float, max_count: int) -> list[KeyInfo]:
-        slot = int(fraction * self.size)
-        found: list[KeyInfo] = []
-        for _ in range(self.size):
-            found += map(_key_info, self._entries.buckets[slot].values())
-            if len(found) >= max_count:
-                break
-            slot = (slot + 1) % self.size
-        return found[:max_count]
+    def clocks(self, slot: int, count: int) -> bytes:
+        rows = self.rows(slot, count)[1]
+        rows += self.rows(0, count - len(rows))[1]
+        return b"".join([clock.to_bytes(4, "little") for _, _, _, clock in rows[:count]])
 
     def random_key(self, random: Random) -> bytes:
         return self._entries.random_key(random)
@@ -277,10 +276,6 @@ class PlainTable:
 def _string_memory(value: Value) -> int:
     """Return the memory of a value that is bytes. Others are not accounted by the table."""
     return measure_string(value) if type(value) is bytes else 0
-
-
-def _key_info(entry: PlainEntry) -> KeyInfo:
-    return entry.key, entry.deadline, entry.clock
 
 
 def _ignore_shared(is_shared: bool) -> None:

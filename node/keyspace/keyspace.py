@@ -11,6 +11,7 @@ from sentrio.node.keyspace.key_table import (
     CLOCK_MASK,
     DEADLINE_MEMORY,
     ENTRY_MEMORY,
+    make_table,
     set_tables_shared,
     sum_memory,
 )
@@ -66,6 +67,7 @@ class Keyspace:
 
     __slots__ = (
         "databases",
+        "tables",
         "libraries",
         "logged_states",
         "types",
@@ -147,6 +149,8 @@ class Keyspace:
         self.trash = Trash()
         self.statistics = KeyspaceStatistics()
         self.random = random.Random(seed)
+        # The table of each database. With `maxmemory`, each command needs the sum of their memory.
+        self.tables = [make_table(self.packer) for _ in range(count)]
         self.databases = [Database(self, i) for i in range(count)]
 
     @property
@@ -198,7 +202,7 @@ class Keyspace:
     @property
     def used_memory(self) -> int:
         """The bytes that all data occupy, including those that are yet to be freed."""
-        used = self.trash.memory + sum_memory([db.table for db in self.databases])
+        used = self.trash.memory + sum_memory(self.tables)
         for db in self.databases:
             used += db.value_memory
         return used

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from mypy_extensions import mypyc_attr
+
 if TYPE_CHECKING:
     from sentrio.node.keyspace.database import Database
 
@@ -15,6 +17,7 @@ if TYPE_CHECKING:
 WATCH_MEMORY: Final = 256
 
 
+@mypyc_attr(acyclic=True, free_list_len=1)
 class Watch:
     """A client's watch on one key. It is in ``Database.watches`` as long as the key is watched.
 
@@ -33,8 +36,8 @@ class Watch:
 class WatchedKeys:
     """All keys that one client watches.
 
-    watches   The watches, by (database index, key). Empty once ``failed`` is set: the transaction
-              fails whatever happens to the other keys.
+    watches   The watches. Empty once ``failed`` is set: the transaction fails whatever happens to
+              the other keys.
     failed    A watched key has changed. Set until :meth:`reset`.
     memory    The size of all watches in bytes.
     """
@@ -42,19 +45,22 @@ class WatchedKeys:
     __slots__ = ("watches", "failed", "memory")
 
     def __init__(self) -> None:
-        self.watches: dict[tuple[int, bytes], Watch] = {}
+        self.watches: list[Watch] = []
         self.failed = False
         self.memory = 0
 
     def add(self, db: Database, key: bytes) -> None:
         """Watch ``key``, unless it is already watched or the transaction is bound to fail."""
-        name = (db.index, key)
-        if self.failed or name in self.watches:
+        if self.failed:
             return
-        watch = Watch(self, db, key, db.is_expired(key))
-        db.watches.setdefault(key, {})[watch] = None
+        others = db.watches.get(key)
+        if others is None:
+            others = db.watches[key] = {}
+        elif self in others:
+            return
+        watch = others[self] = Watch(self, db, key, db.is_expired(key))
         db.has_observers = True
-        self.watches[name] = watch
+        self.watches.append(watch)
         self.memory += len(key) + WATCH_MEMORY
 
     def fail(self) -> None:
@@ -70,27 +76,26 @@ class WatchedKeys:
     def has_change(self) -> bool:
         """Return whether EXEC must fail: a watched key has changed or has expired since."""
         return self.failed or any(
-            not watch.expired and watch.db.is_expired(watch.key) for watch in self.watches.values()
+            not watch.expired and watch.db.is_expired(watch.key) for watch in self.watches
         )
 
     def _clear(self) -> None:
-        if not self.watches:
-            return
-        for watch in self.watches.values():
-            watches = watch.db.watches[watch.key]
-            del watches[watch]
-            if not watches:
-                db = watch.db
+        while self.watches:
+            watch = self.watches.pop()
+            db = watch.db
+            others = db.watches[watch.key]
+            if len(others) > 1:
+                del others[self]
+            else:
                 del db.watches[watch.key]
                 db.update_observers()
-        self.watches = {}
         self.memory = 0
 
 
 def fail_watches(db: Database, key: bytes) -> None:
     """Fail the transactions that watch ``key``, which has changed."""
     gone = key not in db.table
-    for watch in list(db.watches[key]):
+    for watch in list(db.watches[key].values()):
         if watch.expired and gone:
             # The key had already expired when the client began to watch it. Its deletion is
             # no change, but the next change is one.
@@ -116,7 +121,7 @@ def fail_replaced_watches(db: Database, replacement: Database | None) -> None:
             assert replacement is not None
             deadline = replacement.deadline(key)
             expired = deadline is not None and deadline <= now
-        for watch in list(watches):
+        for watch in list(watches.values()):
             if (watch.expired or not here) and (expired or not there):
                 watch.expired = expired
             else:

@@ -64,6 +64,13 @@ def press(client: LocalClient, count: int, *options: str) -> None:
         assert client("SET", f"new:{i}", "x" * 20, *options) == OK
 
 
+def evict_one(server: LocalServer) -> None:
+    component = eviction_of(server)
+    component.limit = component.used() - 1
+    assert component.make_room() == WITHIN_LIMIT
+    component.limit = 0
+
+
 def left_of(db: Database, prefix: bytes) -> int:
     return sum(1 for key, *_ in db.rows() if key.startswith(prefix + b":"))
 
@@ -233,6 +240,40 @@ def test_lru_keeps_what_was_used_recently(server: LocalServer, policy: str, samp
     assert left_of(db, b"cold") < 1100
     assert left_of(db, b"hot") > (1900 if samples == 5 else 1980)
     assert left_of(db, b"new") > 990
+
+
+@pytest.mark.parametrize(
+    ("policy", "rescue"),
+    [("allkeys-lru", "TOUCH"), ("volatile-lru", "PERSIST"), ("volatile-ttl", "EXPIRE 999999")],
+)
+def test_a_candidate_is_spared_if_it_has_changed_since_its_sample(
+    server: LocalServer, policy: str, rescue: str
+) -> None:
+    client = server.connect()
+    db = server.keyspace.databases[0]
+    configure(client, maxmemory_policy=policy)
+    add_keys(db, b"first", 10, lambda i: 10**6)
+    server.advance(10)
+    add_keys(db, b"second", 40, lambda i: 10**7)
+    server.advance(10)
+    evict_one(server)
+    assert left_of(db, b"first") == 9
+    name, *options = rescue.split()
+    for i in range(10):
+        client(name, f"first:{i}", *options)
+    evict_one(server)
+    assert (left_of(db, b"first"), left_of(db, b"second")) == (9, 39)
+
+
+def test_the_candidates_of_an_old_sample_do_not_precede_newer_keys(server: LocalServer) -> None:
+    db = server.keyspace.databases[0]
+    configure(server.connect(), maxmemory_policy="volatile-ttl")
+    add_keys(db, b"long", 40, lambda i: 10**7)
+    evict_one(server)
+    server.advance(1)
+    add_keys(db, b"short", 10, lambda i: 10**5)
+    evict_one(server)
+    assert (left_of(db, b"long"), left_of(db, b"short")) == (39, 9)
 
 
 @pytest.mark.parametrize("policy", ["allkeys-lfu", "volatile-lfu"])

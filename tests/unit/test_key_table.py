@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import struct
 import sys
 import tracemalloc
 from typing import TYPE_CHECKING, Any, cast
@@ -59,10 +60,10 @@ def compare(tables: list[KeyTable], draw: random.Random) -> None:
             cursor, found = table.scan(cursor, 1 + draw.randrange(50))
             scanned += found
         assert sorted(scanned) == sorted(row[0] for row in rows)
-        for most in (0, 1, 5, 2 * size):
-            sample = table.sample(draw.random(), most)
-            assert len(sample) == len(set(sample)) <= most
-            assert notes.issuperset(sample)
+        slot, skipped = table.keys(0, draw.randrange(size + 1))
+        clocks = [row[3] for row in rows[len(skipped) :] + rows[: len(skipped)]]
+        for count in (0, size // 2, size):
+            assert table.clocks(slot, count) == struct.pack(f"<{count}I", *clocks[:count])
         if size:
             assert table.random_key(draw) in table
         entries = [table.get_entry(row[0]) for row in rows]
@@ -270,13 +271,12 @@ def test_bad_arguments() -> None:
             table.find(wrong, 0, False)  # type: ignore[arg-type]
         with pytest.raises(TypeError, match="a key must be bytes"):
             table.create(Set, [b"SADD", b"new", wrong], 9, 9, 0)  # type: ignore[list-item]
-    for share in (-0.1, 1.0, float("nan")):
-        with pytest.raises(ValueError, match="from 0 to below 1"):
-            table.sample(share, 1)
     with pytest.raises(ValueError, match="from 0 to below 1"):
         table.random_key(Unfair())
     with pytest.raises(IndexError):
         table.rows(-1, 1)
+    with pytest.raises(IndexError):
+        table.clocks(0, 2)
     with pytest.raises(IndexError):
         table.expiring_key(0)
     with pytest.raises(OverflowError):

@@ -1,35 +1,72 @@
 """Chooses the keys to evict.
 
-As in Redis's ``evict.c``, candidates come from small random samples, and a pool keeps the best of
-earlier samples. So the choice is close to the true least recently (or frequently) used key.
+As in Redis's ``evict.c``, the best one of every `maxmemory-samples` keys is evicted, which comes
+close to the least recently (or frequently) used key. Unlike there, one sample serves several
+evictions, and samples follow each other through the table. So they cost fewer cache misses, and
+overlook no key for long.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
+
+from librt.strings import read_i32_le
+from librt.vecs import vec
+from mypy_extensions import i64, mypyc_attr
 
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_table import CLOCK_MASK
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.keyspace.listing import random_key
+from sentrio.node.protocol.number import MIN_INTEGER
 
-if TYPE_CHECKING:
-    from sentrio.node.native.key_table import KeyInfo
-
-POOL_SIZE: Final = 16
-# The limit for `maxmemory-samples`. More samples would take longer without a better choice.
+EVICTIONS_PER_SAMPLE: Final = 16
+MAX_SAMPLE_AGE_MS: Final = 100  # After that, keys that have arrived since may be better candidates.
+# The limit for `maxmemory-samples`, and for the keys of a sample. More would take longer without a
+# better choice.
 MAX_SAMPLES: Final = 1000
 
 
+@mypyc_attr(acyclic=True)
 class Candidate:
-    """A key that may be evicted. The highest ``score`` is evicted first."""
+    """A key that may be evicted. ``time`` is its deadline under volatile-ttl, or else its clock."""
 
-    __slots__ = ("score", "db", "key")
+    __slots__ = ("db", "key", "time")
 
-    def __init__(self, score: int, db: Database, key: bytes) -> None:
-        self.score = score
+    def __init__(self, db: Database, key: bytes, time: int) -> None:
         self.db = db
         self.key = key
+        self.time = time
+
+
+class Sample:
+    """Keeps the ``size`` candidates with the highest scores."""
+
+    __slots__ = ("_candidates", "_best", "_scores")
+
+    def __init__(self, size: int) -> None:
+        self._candidates: list[Candidate] = []
+        # Indices of candidates and their scores, in ascending order of these. Unused places, which
+        # have the index -1, are first.
+        self._best = vec[i64]([-1] * size)
+        self._scores = vec[i64]([MIN_INTEGER] * size)
+
+    def accepts(self, score: i64) -> bool:
+        return score > self._scores[0]
+
+    def add(self, score: i64, candidate: Candidate) -> None:
+        """Replace the worst candidate with one that :meth:`accepts` allows."""
+        best, scores = self._best, self._scores
+        at: i64 = 1
+        while at < len(scores) and scores[at] < score:
+            best[at - 1], scores[at - 1] = best[at], scores[at]
+            at += 1
+        best[at - 1], scores[at - 1] = len(self._candidates), score
+        self._candidates.append(candidate)
+
+    def list_best(self) -> list[Candidate]:
+        """Return the candidates that are left, with the best last."""
+        return [self._candidates[index] for index in self._best if index >= 0]
 
 
 class CandidatePool:
@@ -37,13 +74,15 @@ class CandidatePool:
 
     def __init__(self, keyspace: Keyspace, policy: str) -> None:
         self.policy = policy
-        self.samples = 5  # keys per database and choice
+        self.samples = 5  # keys for each eviction
         self._keyspace = keyspace
         self._random = keyspace.random.random
         self._is_volatile = policy.startswith("volatile")
         self._is_random = policy.endswith("random")
         self._is_by_deadline = policy == "volatile-ttl"
-        self._pool: list[Candidate] = []  # by ascending score
+        self._pool: list[Candidate] = []  # the best is last
+        self._sampled_ms = 0  # when they were chosen
+        self._next_slots = [0] * len(keyspace.databases)  # where the next sample of each begins
         self._next_db = 0
 
     def has_keys(self) -> bool:
@@ -54,77 +93,103 @@ class CandidatePool:
         return False
 
     def choose(self) -> Candidate | None:
-        """Return the next key to evict, or None if the samples contained none."""
+        """Return the next key to evict, or None if a new sample contained none."""
         if self._is_random:
             return self._draw()
-        databases = self._keyspace.databases
-        # Start with another database each time, since the pool may be full before the last one.
-        first = self._next_db = (self._next_db + 1) % len(databases)
-        for at in range(first, first + len(databases)):
-            db = databases[at % len(databases)]
-            if db.count and (not self._is_volatile or db.volatile):
-                self._add_sample(db)
+        is_recent = 0 <= self._keyspace.now - self._sampled_ms <= MAX_SAMPLE_AGE_MS
+        best = self._take_best() if is_recent else None
+        if best is None:
+            self._refill()
+            best = self._take_best()
+        if best is not None and not self._is_volatile:
+            # The keys of the next sample arrive while commands are executed.
+            done = EVICTIONS_PER_SAMPLE - 1 - len(self._pool)
+            slot = self._next_slots[best.db.index] + done * self.samples
+            best.db.table.prefetch_slots(slot, self.samples)
+        return best
+
+    def _take_best(self) -> Candidate | None:
+        """Remove and return the best candidate that has not been used or changed meanwhile."""
         while self._pool:
             best = self._pool.pop()
             db, key = best.db, best.key
-            if key in db.table and (not self._is_volatile or db.deadline(key) is not None):
-                if not db.is_protected(key):
-                    return best
+            if self._read_time(db, key) == best.time and not db.is_protected(key):
+                return best
         return None
+
+    def _read_time(self, db: Database, key: bytes) -> int:
+        """Return the current `Candidate.time` of a key, or -1 if the policy does not cover it."""
+        if not self._is_volatile:
+            return db.clock(key) if key in db.table else -1
+        deadline = db.deadline(key)
+        if deadline is None:
+            return -1
+        return deadline if self._is_by_deadline else db.clock(key)
 
     def _draw(self) -> Candidate | None:
         databases = self._keyspace.databases
         for _ in databases:
             self._next_db = (self._next_db + 1) % len(databases)
             db = databases[self._next_db]
-            if not db.count:
+            if not self._count(db):
                 continue
+            key: bytes | None
             if self._is_volatile:
-                found = self._sample(db, 1)
-                key = found[0][0] if found else None
+                key = db.table.expiring_key(int(self._random() * db.volatile))[0]
             else:
                 key = random_key(db)
             if key is not None and not db.is_protected(key):
-                return Candidate(0, db, key)
+                return Candidate(db, key, 0)
         return None
 
-    def _add_sample(self, db: Database) -> None:
-        """Add the better candidates of a new sample to the pool."""
+    def _refill(self) -> None:
+        """Sample the databases in proportion to their sizes, and keep the best keys."""
+        databases = [db for db in self._keyspace.databases if self._count(db)]
+        total = sum([self._count(db) for db in databases])
+        wanted = min(self.samples * EVICTIONS_PER_SAMPLE, MAX_SAMPLES)
+        sample = Sample(max(min(total, wanted) // self.samples, 1))
+        # Of keys with equal scores the first are kept, so the databases take turns at being first.
+        self._next_db = (self._next_db + 1) % max(len(databases), 1)
+        for db in databases[self._next_db :] + databases[: self._next_db]:
+            count = min(-(-wanted * self._count(db) // total), self._count(db))
+            if self._is_volatile:
+                self._sample_volatile(db, count, sample)
+            else:
+                self._sample_all(db, count, sample)
+        self._pool = sample.list_best()
+        self._sampled_ms = self._keyspace.now
+
+    def _count(self, db: Database) -> int:
+        """Return the number of a database's keys that the policy covers."""
+        return db.volatile if self._is_volatile else db.count
+
+    def _sample_all(self, db: Database, count: int, sample: Sample) -> None:
+        """Add about ``count`` keys, which follow those of the last sample."""
+        while count > 0:
+            slot = self._next_slots[db.index]
+            end, keys = db.table.keys(slot, count)
+            clocks = db.table.clocks(slot, len(keys))
+            self._next_slots[db.index] = end if end < db.table.size else 0
+            count -= len(keys)
+            for at, key in enumerate(keys):
+                self._add(sample, db, key, read_i32_le(clocks, 4 * at))
+
+    def _sample_volatile(self, db: Database, count: int, sample: Sample) -> None:
+        """Draw keys with a deadline. Their order follows their age, so a range would be biased."""
+        volatile = db.volatile
+        for at in range(count):
+            position = at if count == volatile else int(self._random() * volatile)
+            key, deadline, clock = db.table.expiring_key(position)
+            assert deadline is not None
+            self._add(sample, db, key, deadline if self._is_by_deadline else clock)
+
+    def _add(self, sample: Sample, db: Database, key: bytes, time: int) -> None:
         keyspace = self._keyspace
-        now = keyspace.clock
-        pool = self._pool
-        for key, deadline, clock in self._sample(db, self.samples):
-            score: int
-            if self._is_by_deadline:
-                assert deadline is not None
-                score = -deadline
-            elif keyspace.lfu:
-                score = 255 - keyspace.lfu_decayed(clock)
-            else:
-                score = (now - clock) & CLOCK_MASK
-            if (len(pool) >= POOL_SIZE and score <= pool[0].score) or self._contains(db, key):
-                continue
-            at = len(pool)
-            while at and pool[at - 1].score > score:
-                at -= 1
-            pool.insert(at, Candidate(score, db, key))
-            if len(pool) > POOL_SIZE:
-                pool.pop(0)
-
-    def _contains(self, db: Database, key: bytes) -> bool:
-        return any(each.key == key and each.db is db for each in self._pool)
-
-    def _sample(self, db: Database, count: int) -> list[KeyInfo]:
-        """Return up to ``count`` random keys that may be evicted, possibly with duplicates."""
-        table = db.table
-        if self._is_volatile:
-            volatile = table.volatile
-            if volatile <= count:
-                found = [table.expiring_key(place) for place in range(volatile)]
-            else:
-                found = [table.expiring_key(int(self._random() * volatile)) for _ in range(count)]
+        if self._is_by_deadline:
+            score = -time
+        elif keyspace.lfu:
+            score = -keyspace.lfu_decayed(time)
         else:
-            found = table.sample(self._random(), count)
-        if db.key_index is not None and db.key_index.hidden_count:
-            found = [info for info in found if not db.is_hidden(info[0])]
-        return found
+            score = (keyspace.clock - time) & CLOCK_MASK
+        if sample.accepts(score) and not db.is_protected(key):
+            sample.add(score, Candidate(db, key, time))

@@ -33,6 +33,9 @@ if TYPE_CHECKING:
 # Eviction gives up after this many consecutive samples without a candidate. That happens if all
 # evictable keys are in slots that are being imported.
 MAX_MISSES: Final = 1000
+# Evictions of fewer keys and bytes are too short to time.
+KEYS_PER_CLOCK_READ: Final = 16
+MIN_TIMED_BYTES: Final = 1024 * 1024
 # Clients measured in each tick, and when the limit is set.
 CLIENTS_PER_TICK: Final = 1000
 OOM: Final = b"OOM command not allowed when used memory > 'maxmemory'."
@@ -60,8 +63,10 @@ class Eviction(Component):
 
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
+        self._engine = server.engine  # compiled code finds `engine` only by its name
         self._config = server.config
         self._candidates = CandidatePool(server.engine.keyspace, "noeviction")
+        self._evicts = False  # the policy is not noeviction
         self._misses = 0
         self._guarding = False  # the guard is installed
         self.limit = 0
@@ -87,12 +92,13 @@ class Eviction(Component):
     def configure(self) -> None:
         """Apply the directives."""
         config = self._config
-        keyspace = self.engine.keyspace
+        keyspace = self._engine.keyspace
         before = self.limit
         self.limit = config.integer("maxmemory")
         policy = config.text("maxmemory-policy")
         if policy != self._candidates.policy:
             self._candidates = CandidatePool(keyspace, policy)
+        self._evicts = policy != "noeviction"
         self._candidates.samples = min(config.integer("maxmemory-samples"), MAX_SAMPLES)
         keyspace.evict_command = b"UNLINK" if config.boolean("lazyfree-lazy-eviction") else b"DEL"
         keyspace.use_policy(policy)
@@ -107,17 +113,17 @@ class Eviction(Component):
         else:
             self._time_limit = 1 << 62
         if self.limit and not self._guarding:
-            self.engine.guards.add(STAGE_MEMORY, self.guard)
+            self._engine.guards.add(STAGE_MEMORY, self.guard)
         elif not self.limit and self._guarding:
-            self.engine.guards.remove(self.guard)
-            self.engine.is_full = False
+            self._engine.guards.remove(self.guard)
+            self._engine.is_full = False
             self._end_excess()
         self._guarding = self.limit > 0
         if self.limit and self.limit != before:
-            self._buffers_memory = buffers_memory(self.engine)
+            self._buffers_memory = buffers_memory(self._engine)
             used = self.used()
             if used > self.limit:
-                self.engine.log.warning(
+                self._engine.log.warning(
                     f"maxmemory is now {self.limit} bytes, less than the {used} bytes in use. "
                     "Keys will be evicted or writes rejected, depending on maxmemory-policy."
                 )
@@ -129,7 +135,7 @@ class Eviction(Component):
     def _collect(self) -> Fields:
         current = 0
         if self.exceeded_since:
-            current = self.engine.clock.monotonic_ns() - self.exceeded_since
+            current = self._engine.clock.monotonic_ns() - self.exceeded_since
         return [
             ("total_eviction_exceeded_time", (self.exceeded_ns + current) // 1_000_000),
             ("current_eviction_exceeded_time", current // 1_000_000),
@@ -140,14 +146,14 @@ class Eviction(Component):
 
     def used(self) -> int:
         """Return the bytes that count towards maxmemory."""
-        keyspace = self.engine.keyspace
+        keyspace = self._engine.keyspace
         return keyspace.used_memory - keyspace.trash.memory + self._buffers_memory
 
     def tick(self, now_ns: int) -> None:
         """Measure the clients' buffers, which is not done for every command."""
         if not self.limit:
             return
-        self._buffers_memory = buffers_memory(self.engine)
+        self._buffers_memory = buffers_memory(self._engine)
         if self.used() > self.limit:
             self._work.set()
 
@@ -159,29 +165,29 @@ class Eviction(Component):
         while True:
             await self._work.wait()
             self._work = trio.Event()
-            await wait_for_script(self.engine)
+            await wait_for_script(self._engine)
             while self.limit and self.used() > self.limit:
-                self.engine.refresh()
+                self._engine.refresh()
                 if self.make_room() != UNFINISHED:
                     break
                 await trio.lowlevel.checkpoint()
-                await wait_for_script(self.engine)
+                await wait_for_script(self._engine)
 
     # The check before each command.
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Evict keys if needed. Reject a command that may use more memory if that fails."""
-        keyspace = self.engine.keyspace
-        used = keyspace.used_memory - keyspace.trash.memory + self._buffers_memory
-        if used <= self.limit:
+        keyspace = self._engine.keyspace
+        excess = self.used() - self.limit
+        if excess <= 0:
             if self.exceeded_since:
                 self._end_excess()
-            self.engine.is_full = False
+            self._engine.is_full = False
             return None
         if keyspace.expiry_inhibitors and self._is_suspended():
             return None
-        result = self.make_room()
-        self.engine.is_full = result == NOTHING_EVICTABLE
+        result = self._make_room(excess)
+        self._engine.is_full = result == NOTHING_EVICTABLE
         if result == UNFINISHED:
             self._work.set()
         elif result == NOTHING_EVICTABLE:
@@ -196,51 +202,55 @@ class Eviction(Component):
 
         Returns WITHIN_LIMIT, NOTHING_EVICTABLE or UNFINISHED.
         """
-        keyspace = self.engine.keyspace
+        return self._make_room(self.used() - self.limit)
+
+    def _make_room(self, excess: int) -> int:
+        keyspace = self._engine.keyspace
         if keyspace.expiry_inhibitors and self._is_suspended():
             return WITHIN_LIMIT
-        result = NOTHING_EVICTABLE if self._candidates.policy == "noeviction" else self._evict()
+        result = self._evict(excess) if self._evicts else NOTHING_EVICTABLE
         if result == WITHIN_LIMIT:
             self._end_excess()
         elif not self.exceeded_since:
-            self.exceeded_since = self.engine.clock.monotonic_ns()
+            self.exceeded_since = self._engine.clock.monotonic_ns()
         return result
 
     def _is_suspended(self) -> bool:
         """Return whether eviction is suspended, as on replicas with `replica-ignore-maxmemory`."""
-        return self.engine.keyspace.expiry_inhibitors != REPLICA_ROLE or self._config.boolean(
+        return self._engine.keyspace.expiry_inhibitors != REPLICA_ROLE or self._config.boolean(
             "replica-ignore-maxmemory"
         )
 
     def _end_excess(self) -> None:
         self._misses = 0
         if self.exceeded_since:
-            self.exceeded_ns += self.engine.clock.monotonic_ns() - self.exceeded_since
+            self.exceeded_ns += self._engine.clock.monotonic_ns() - self.exceeded_since
             self.exceeded_since = 0
 
-    def _evict(self) -> int:
-        engine = self.engine
-        clock = engine.clock
-        start = clock.monotonic_ns()
-        until = start + self._time_limit
-        evicted = 0
+    def _evict(self, excess: int) -> int:
+        """Evict keys of ``excess`` bytes."""
+        engine = self._engine
+        evicted = freed = 0
         result = WITHIN_LIMIT
-        is_over = self.used() > self.limit
-        while is_over:
+        while freed < excess:
             found = self._candidates.choose()
             if found is None:
                 result = UNFINISHED if self._should_retry() else NOTHING_EVICTABLE
                 break
             self._misses = 0
+            freed += found.db.memory
             found.db.evict(found.key)
-            is_over = self.used() > self.limit
+            freed -= found.db.memory
             evicted += 1
-            if is_over and evicted % 16 == 0 and clock.monotonic_ns() > until:
-                result = UNFINISHED
-                break
+            if freed < excess and evicted % KEYS_PER_CLOCK_READ == 0:
+                if engine.clock.monotonic_ns() - engine.ended_ns > self._time_limit:
+                    result = UNFINISHED
+                    break
         if evicted:
             engine.propagation.settle_background()
-            engine.observers.report_stall(b"eviction-cycle", clock.monotonic_ns() - start)
+        if evicted >= KEYS_PER_CLOCK_READ or freed >= MIN_TIMED_BYTES:
+            taken_ns = engine.clock.monotonic_ns() - engine.ended_ns
+            engine.observers.report_stall(b"eviction-cycle", taken_ns)
         return result
 
     def _should_retry(self) -> bool:
