@@ -262,7 +262,7 @@ class User:
             return _FULL_CHECK
         if command.name in _CHANNELS and not first.all_channels:
             return _FULL_CHECK
-        keys = [keys for keys in command.spec.keys if "not_key" not in keys.flags]
+        keys = [keys for keys in command.spec.keys if keys.is_key]
         if first.all_keys or not (keys or command.spec.key_finder):
             return _ALWAYS
         if len(keys) != 1 or not _begins_request(keys[0], command.spec.key_finder is not None):

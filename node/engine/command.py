@@ -132,6 +132,7 @@ class KeySpec:
 
     __slots__ = (
         "flags",
+        "is_key",
         "notes",
         "index",
         "keyword",
@@ -160,6 +161,7 @@ class KeySpec:
         notes: str = "",
     ) -> None:
         self.flags: tuple[str, ...] = tuple(flags.split())
+        self.is_key = "not_key" not in self.flags  # a shard channel is only routed like one
         self.notes = notes
         self.index = index
         self.keyword = keyword
@@ -198,8 +200,8 @@ class KeySpec:
                 raise ValueError("no key count")
             if count > argc:
                 raise ValueError("key beyond the arguments")
-            first = begin + self.first
-            found = list(range(first, first + (count - 1) * self.step + 1, self.step))
+            begin += self.first
+            end = begin + (count - 1) * self.step
         else:
             if begin >= argc:
                 return []
@@ -209,7 +211,10 @@ class KeySpec:
                 end = argc + self.last
                 if self.limit > 1:
                     end = begin + (argc - begin) // self.limit + self.last
-            found = list(range(begin, end + 1, self.step))
+        found: list[int] = []
+        while begin <= end:  # compiled, this is several times as fast as a range with a step
+            found.append(begin)
+            begin += self.step
         if found and (found[-1] >= argc or found[0] < 1):
             raise ValueError("key beyond the arguments")
         return found
@@ -424,7 +429,7 @@ class Command:
         """True if it accesses the selected database."""
         if self.flags & (READONLY | WRITE) or self.spec.key_finder is not None:
             return True
-        return any("not_key" not in keys.flags for keys in self.spec.keys)
+        return any(keys.is_key for keys in self.spec.keys)
 
     def reset_stats(self) -> None:
         """Reset the counters (CONFIG RESETSTAT)."""
@@ -440,6 +445,9 @@ class Command:
 
     def key_positions(self, argv: Sequence[bytes]) -> list[int]:
         """Return the indices of all keys in ``argv``. Raises ValueError for invalid arguments."""
+        spec = self.spec
+        if spec.key_finder is None and len(spec.keys) == 1:
+            return self._find_positions(spec.keys[0], argv)
         return [index for index, _ in self.keys_with_flags(argv)]
 
     def keys_with_flags(self, argv: Sequence[bytes]) -> list[tuple[int, tuple[str, ...]]]:
@@ -447,17 +455,19 @@ class Command:
         spec = self.spec
         if spec.key_finder is not None:
             return spec.key_finder(argv)
-        found: list[tuple[int, tuple[str, ...]]] = []
-        for keys in spec.keys:
-            if "not_key" in keys.flags:
-                continue
-            try:
-                found.extend((index, keys.flags) for index in keys.positions(argv))
-            except ValueError:
-                if self.flags & NO_MANDATORY_KEYS:
-                    return []
-                raise
-        return found
+        return [
+            (index, keys.flags) for keys in spec.keys for index in self._find_positions(keys, argv)
+        ]
+
+    def _find_positions(self, keys: KeySpec, argv: Sequence[bytes]) -> list[int]:
+        if not keys.is_key:
+            return []
+        try:
+            return keys.positions(argv)
+        except ValueError:
+            if self.flags & NO_MANDATORY_KEYS:
+                return []
+            raise
 
 
 class Group:

@@ -21,8 +21,8 @@ MESSAGE: Final = -1
 REPLICAS_ONLY: Final = 1 << 20
 FILE_ONLY: Final = 1 << 21
 
-_MULTI = encode_request([b"MULTI"])
-_EXEC = encode_request([b"EXEC"])
+_MULTI: Final = encode_request([b"MULTI"])
+_EXEC: Final = encode_request([b"EXEC"])
 
 
 class CommandLog:
@@ -117,6 +117,12 @@ class CommandLog:
     def _write(self, commands: list[tuple[int, list[bytes]]], atomic: bool) -> None:
         if not self.readers or not commands:
             return
+        db, argv = commands[0]
+        if len(commands) == 1 and (db == MESSAGE or db == self.selected):
+            wire = encode_request(argv)
+            for reader in self.message_readers if db == MESSAGE else self.readers:
+                reader(wire)
+            return
         for db, _ in commands:
             if not 0 <= db < REPLICAS_ONLY:
                 self._append_per_reader(commands, atomic)
@@ -150,7 +156,7 @@ class CommandLog:
         parts: list[bytes] = []
         unit = atomic and len(commands) > 1
         for i, (db, argv) in enumerate(commands):
-            if db not in (self.selected, MESSAGE):
+            if db != self.selected and db != MESSAGE:
                 parts.append(encode_request([b"SELECT", b"%d" % db]))
                 self.selected = db
             if unit and i == 0:

@@ -19,7 +19,7 @@ T = TypeVar("T")
 _LOWER_CASE: Final = bytes(range(256)).lower()
 
 
-@mypyc_attr(acyclic=True)
+@mypyc_attr(acyclic=True, free_list_len=1)
 class ArgumentCursor:
     """Reads the arguments of a request from left to right.
 

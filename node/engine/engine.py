@@ -18,8 +18,6 @@ from __future__ import annotations
 import traceback
 from typing import TYPE_CHECKING, Final
 
-from mypy_extensions import i64
-
 from sentrio.node.acl.users import Users
 from sentrio.node.config import Config
 from sentrio.node.engine.admission import admit, passes_acl_fast_path, refuse
@@ -82,8 +80,6 @@ from sentrio.node.system.log import Log
 
 if TYPE_CHECKING:
     from sentrio.node.engine.cluster_view import ClusterView
-
-_BIT_LENGTHS: Final = bytes([n.bit_length() for n in range(256)])
 
 TIME_REFRESH_INTERVAL_NS: Final = 1_000_000  # the maximum age of `Keyspace.now`
 
@@ -414,7 +410,7 @@ class Engine:
                 session.marks.next = ACCESS_READ  # so far it has only found that there is no data
         else:
             command.nanoseconds += duration_ns
-            command.histogram[_count_bits(duration_ns)] += 1
+            command.histogram[duration_ns.bit_length()] += 1
             statistics.executed += 1
         if duration_ns > self.observers.slow_ns:
             self.observers.report_slow(session, command, argv, duration_ns, reply)
@@ -558,12 +554,3 @@ class Engine:
 def _removes_data(command: Command) -> bool:
     """Return whether the command deletes what it returns. XREADGROUP does not."""
     return any("delete" in keys.flags for keys in command.spec.keys)
-
-
-def _count_bits(number: int) -> i64:
-    """Return ``number.bit_length()``, but faster for small numbers."""
-    if number < 256:
-        return _BIT_LENGTHS[number]
-    if number < 65536:
-        return _BIT_LENGTHS[number >> 8] + 8
-    return number.bit_length()

@@ -50,13 +50,14 @@ class Guards:
         engine.guards.remove(self.guard)  # when it ends
     """
 
-    __slots__ = ("is_active", "ordered", "protective", "_staged")
+    __slots__ = ("is_active", "ordered", "protective", "_staged", "_last_stage")
 
     def __init__(self) -> None:
         self.is_active = False  # true if and only if `ordered` has any guard
         # Both lists are replaced, never changed: a guard may remove itself while they are iterated.
         self.ordered: list[Guard] = []
         self._staged: list[tuple[int, Guard]] = []  # the same guards, with their stages
+        self._last_stage = -1
         # Called before all others, and only for PROTECTED commands such as DEBUG.
         self.protective: list[Guard] = []
 
@@ -71,6 +72,7 @@ class Guards:
     def _replace(self, staged: list[tuple[int, Guard]]) -> None:
         self._staged = staged
         self.ordered = [guard for _, guard in staged]
+        self._last_stage = staged[-1][0] if staged else -1
         self.is_active = bool(staged)
 
     def has_stage(self, stage: int) -> bool:
@@ -81,6 +83,8 @@ class Guards:
         self, first: int, last: int, session: Session, command: Command, argv: list[bytes]
     ) -> Reply:
         """Return the first refusal by the guards from stage ``first`` to ``last``, or None."""
+        if first > self._last_stage:
+            return None
         for stage, guard in self._staged:
             if first <= stage <= last:
                 refusal = guard(session, command, argv)

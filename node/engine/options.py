@@ -8,6 +8,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from mypy_extensions import mypyc_attr
+
 from sentrio.node.engine.arguments import (
     SYNTAX_ERROR,
     command_name,
@@ -20,7 +22,7 @@ from sentrio.node.engine.arguments import (
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol import pattern
-from sentrio.node.protocol.number import MAX_INTEGER, is_integer, to_integer
+from sentrio.node.protocol.number import MAX_INTEGER, fits_integer, is_integer, to_integer
 from sentrio.node.protocol.resp import Reply, ReplyError
 
 # Expiry.
@@ -51,7 +53,7 @@ def parse_deadline(ctx: Session, argument: bytes, unit: int) -> int:
     """Return the deadline of a key in Unix milliseconds, for the argument of an expiry option."""
     time = integer(argument)
     deadline = to_deadline(time, unit, ctx.now)
-    if time <= 0 or deadline > MAX_INTEGER:
+    if time <= 0 or not fits_integer(deadline):
         raise expiry_error(ctx)
     return deadline
 
@@ -112,6 +114,7 @@ _SCAN_FLAGS: Final = {
 }
 
 
+@mypyc_attr(acyclic=True, free_list_len=1)
 class ScanOptions:
     """The options of SCAN, HSCAN, SSCAN and ZSCAN.
 

@@ -67,10 +67,12 @@ class Propagation(KeyspaceObserver):
         """
         keyspace = self._keyspace
         keyspace.pending = False
-        if self._unit is None and not self._log.readers:
+        if not self._log.readers:
             self._dirty_seen = keyspace.dirty
             session.effects = None
-            if keyspace.ready:
+            if self._deletions:
+                self._deletions = []
+            if keyspace.ready and self._unit is None:
                 self._engine.blocking.serve()
             return
         if self._unit is None and session.effects is None and not self._deletions:
@@ -85,13 +87,13 @@ class Propagation(KeyspaceObserver):
         # A command may be logged although it has changed nothing (FLUSHALL without data).
         if keyspace.dirty != self._dirty_seen or session.effects:
             self._dirty_seen = keyspace.dirty
-            if self._log.readers:
-                effects = session.effects
-                db = session.db.index
-                if effects is None:
-                    changes.append((db, argv))
-                else:
-                    changes.extend([(db, effect) for effect in effects])
+            effects = session.effects
+            db = session.db.index
+            if effects is None:
+                changes.append((db, argv))
+            else:
+                for effect in effects:
+                    changes.append((db, effect))
         session.effects = None
         if self._unit is not None:
             self._unit.extend(changes)
@@ -114,12 +116,13 @@ class Propagation(KeyspaceObserver):
             )
         self._keyspace.pending = False
         changes = self._deletions
-        self._deletions = []
-        if self._unit is not None:
-            self._unit.extend(changes)  # they follow the transaction's changes
-            return
-        self._log.append(changes, atomic=False)
-        if self._keyspace.ready:
+        if changes:
+            self._deletions = []
+            if self._unit is None:
+                self._log.append(changes, atomic=False)
+            else:
+                self._unit.extend(changes)  # they follow the transaction's changes
+        if self._keyspace.ready and self._unit is None:
             self._engine.blocking.serve()
 
     def log_background(self, db: Database, argv: list[bytes]) -> None:

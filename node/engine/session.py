@@ -97,7 +97,7 @@ class Session:
             deadline = ctx.now + 1000 * integer(argv[2])
             ...
             # Log an absolute time, so that a replay has the same result.
-            ctx.propagate(b"PEXPIREAT", argv[1], b"%d" % deadline)
+            ctx.propagate([b"PEXPIREAT", argv[1], b"%d" % deadline])
             return 1
     """
 
@@ -269,8 +269,8 @@ class Session:
         """
         return self.promises is None or not (self.promises.count or self.promises.batches)
 
-    def propagate(self, *argv: bytes) -> None:
-        """Log ``argv`` in place of the running command.
+    def propagate(self, argv: list[bytes]) -> None:
+        """Log ``argv`` in place of the running command. The list must not change afterwards.
 
         If this is called several times, all commands are logged in order, as one transaction.
         """
@@ -280,7 +280,7 @@ class Session:
         if self.effects is None:
             self.effects = []
             engine.keyspace.pending = True
-        self.effects.append(list(argv))
+        self.effects.append(argv)
 
     def propagate_nothing(self) -> None:
         """Keep the running command out of the command log, whatever it has changed."""

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from sentrio.node.engine.engine import Engine
 
 BUSY: Final = Error(b"BUSY Redis is busy running a script.")
-# What the greenlet returns when the handler pauses.
+# The outcome of a handler that has not ended.
 _PAUSED: Final = object()
 
 
@@ -64,8 +64,10 @@ class Suspension:
         "_wait",
         "_running",
         "_messages",
-        "_worker",
-        "_main",
+        "_handler",
+        "_outcome",
+        "_switch_to_worker",
+        "_switch_to_main",
     )
 
     def __init__(self, engine: Engine) -> None:
@@ -87,9 +89,12 @@ class Suspension:
         # Messages that the handler has caused for its own client, until it continues. They must not
         # precede the reply.
         self._messages: list[bytes] = []
-        # Greenlets. Their module is imported when it is needed.
-        self._worker: Any = None
-        self._main: Any = None
+        # What goes into the greenlet, and what comes out. Arguments would slow each switch down.
+        self._handler: Callable[[], Reply] | None = None
+        self._outcome: object = _PAUSED
+        # Methods of greenlets. Their module is imported when it is needed.
+        self._switch_to_worker: Any = None
+        self._switch_to_main: Any = None
 
     @property
     def is_active(self) -> bool:
@@ -119,13 +124,12 @@ class Suspension:
         """
         if self._inside or session.wake is None:
             return handler()
-        if self._worker is None:
+        if self._switch_to_worker is None:
             self._start_worker()
         command = session.running
         self.began_ns = self.engine.ended_ns
-        self._inside = True
-        outcome = self._worker.switch(handler)
-        self._inside = False
+        self._handler = handler
+        outcome = self._enter()
         if outcome is not _PAUSED:
             if type(outcome) is _Failed:
                 raise outcome.error
@@ -145,18 +149,27 @@ class Suspension:
     def _start_worker(self) -> None:
         import greenlet  # servers that run no scripts save its memory
 
-        self._main = greenlet.getcurrent()
-        self._worker = greenlet.greenlet(self._work)
+        self._switch_to_main = greenlet.getcurrent().switch
+        self._switch_to_worker = greenlet.greenlet(self._work).switch
 
-    def _work(self, handler: Callable[[], Reply]) -> None:
+    def _enter(self) -> object:
+        """Run the greenlet until its handler pauses or ends. Return _PAUSED, _Failed or a reply."""
+        self._inside = True
+        self._switch_to_worker()
+        self._inside = False
+        outcome, self._outcome = self._outcome, _PAUSED
+        return outcome
+
+    def _work(self) -> None:
         """Run one handler after another."""
         while True:
-            outcome: object
+            assert self._handler is not None
             try:
-                outcome = handler()
+                self._outcome = self._handler()
             except Exception as error:
-                outcome = _Failed(error)
-            handler = self._main.switch(outcome)
+                self._outcome = _Failed(error)
+            self._handler = None
+            self._switch_to_main()
 
     def pause(self) -> None:
         """Let the server do other work. The running handler calls this between two commands."""
@@ -166,7 +179,7 @@ class Suspension:
         keyspace = engine.keyspace
         now, touches_keys, gated = keyspace.now, keyspace.touches_keys, engine.gated
         keyspace.inhibit_expiry(SCRIPT_SUSPENDED, True)
-        self._main.switch(_PAUSED)
+        self._switch_to_main()
         keyspace.inhibit_expiry(SCRIPT_SUSPENDED, False)
         keyspace.now, keyspace.touches_keys, engine.gated = now, touches_keys, gated
 
@@ -184,9 +197,7 @@ class Suspension:
         began = engine.ended_ns
         if session.stream is not None:
             engine.recorder.begin()
-        self._inside = True
-        outcome = self._worker.switch()
-        self._inside = False
+        outcome = self._enter()
         if session.stream is not None:
             # The deferred calls precede the reply, and must find the changes logged.
             if outcome is not _PAUSED:

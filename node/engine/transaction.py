@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from mypy_extensions import mypyc_attr
+
 if TYPE_CHECKING:
     from sentrio.node.engine.command import Command
 
 ARGUMENT_MEMORY: Final = 64  # bytes of a queued argument, besides its length
 
 
+@mypyc_attr(acyclic=True)
 class QueuedCommand:
     """A command that is queued for EXEC."""
 
@@ -20,6 +23,7 @@ class QueuedCommand:
         self.argv = argv
 
 
+@mypyc_attr(acyclic=True, free_list_len=1)
 class Transaction:
     """An open transaction. It exists from MULTI until EXEC begins or it is discarded."""
 

@@ -75,7 +75,7 @@ def make_value(reply: Reply, protocol: int) -> Value:
     if reply is None or kind is Constant:
         return None if protocol == 3 else False
     if kind is list:
-        return [make_value(item, protocol) for item in reply]
+        return _make_values(reply, protocol)
     if kind is Error:
         return make_error(reply.text)
     if kind is bytearray:
@@ -90,7 +90,11 @@ def make_value(reply: Reply, protocol: int) -> Value:
         return format_double(reply)
     if kind is Verbatim or kind is BigNumber:
         return reply.text
-    return [make_value(item, protocol) for item in reply.items]
+    return _make_values(reply.items, protocol)
+
+
+def _make_values(items: list[Reply], protocol: int) -> list[Value]:
+    return [item if type(item) is bytes else make_value(item, protocol) for item in items]
 
 
 def _make_typed(reply: Reply, kind: type) -> Value:
@@ -103,7 +107,7 @@ def _make_typed(reply: Reply, kind: type) -> Value:
         return {b"big_number": reply.text}
     if kind is Verbatim:
         return {b"verbatim_string": {b"format": reply.format, b"string": reply.text}}
-    items = [make_value(item, 3) for item in reply.items]
+    items = _make_values(reply.items, 3)
     if kind is Map:
         return {b"map": dict(zip(items[::2], items[1::2], strict=True))}
     if kind is SetReply:

@@ -475,7 +475,7 @@ class Migration(Component):
         """Finish a migration within its command. Raises ReplyError."""
         moved = [] if options.copy else transfer.remove_moved()
         if moved:
-            ctx.propagate(b"DEL", *moved)
+            ctx.propagate([b"DEL", *moved])
         if type(reply) is Error:
             raise ReplyError(reply.text)
         return reply

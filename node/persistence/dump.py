@@ -148,7 +148,7 @@ def restore(ctx: Session, argv: list[bytes]) -> Reply:
         if deadline <= ctx.now and db.keyspace.expiring:
             if existed:
                 lazy = ctx.engine.config.boolean("lazyfree-lazy-server-del")
-                ctx.propagate(b"UNLINK" if lazy else b"DEL", name)
+                ctx.propagate([b"UNLINK" if lazy else b"DEL", name])
                 db.changed(name, None, EVENT_GENERIC, b"del")
             return OK
     db.put(name, value)
@@ -158,7 +158,7 @@ def restore(ctx: Session, argv: list[bytes]) -> Reply:
     if not is_portable(argv[3]):
         _propagate_portable(ctx, [*argv, *extra], deadline, value)
     elif extra:
-        ctx.propagate(*argv[:2], b"%d" % deadline, *argv[3:], *extra)
+        ctx.propagate([*argv[:2], b"%d" % deadline, *argv[3:], *extra])
     _set_clock(ctx, name, options)
     db.changed(name, None, EVENT_GENERIC, b"restore")
     return OK
@@ -175,9 +175,9 @@ def _propagate_portable(ctx: Session, argv: list[bytes], deadline: int, value: V
     name = argv[1]
     types = ctx.db.keyspace.types
     portable, requests = types.of(value).make_portable(name, value)
-    ctx.propagate(argv[0], name, b"%d" % deadline, dump(types.codecs, portable, False), *argv[4:])
+    ctx.propagate([argv[0], name, b"%d" % deadline, dump(types.codecs, portable, False), *argv[4:]])
     for request in requests:
-        ctx.propagate(*request)
+        ctx.propagate(request)
 
 
 def describe_object(ctx: Session, argv: list[bytes]) -> Reply:

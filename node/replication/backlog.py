@@ -26,7 +26,7 @@ class Backlog:
     (104, False, b'NG')
     """
 
-    __slots__ = ("size", "start", "end", "_blocks", "_positions", "_tail")
+    __slots__ = ("size", "start", "end", "_blocks", "_positions", "_tail", "_tail_start")
 
     def __init__(self, size: int, end: int = 0) -> None:
         self.size = size  # bytes to keep at least (repl-backlog-size)
@@ -35,20 +35,22 @@ class Backlog:
         # Blocks in order, and the position at which each begins.
         self._blocks: list[bytes] = []
         self._positions: list[int] = []
-        # The newest bytes, up to `end`, which are not a block yet.
-        self._tail = bytearray()
+        # The newest bytes, from `_tail_start` to `end`, which are not a block yet.
+        self._tail: list[bytes] = []
+        self._tail_start = end
 
     def __len__(self) -> int:
         return self.end - self.start
 
     def append(self, data: bytes) -> None:
         """Append to the stream."""
-        self._tail += data
+        self._tail.append(data)
         self.end += len(data)
-        if len(self._tail) >= BLOCK_BYTES:
-            self._blocks.append(bytes(self._tail))
-            self._positions.append(self.end - len(self._tail))
-            self._tail.clear()
+        if self.end - self._tail_start >= BLOCK_BYTES:
+            self._blocks.append(b"".join(self._tail))
+            self._positions.append(self._tail_start)
+            self._tail = []
+            self._tail_start = self.end
 
     def holds(self, position: int) -> bool:
         """Return whether a replica with everything before ``position`` can continue from here."""
@@ -61,10 +63,10 @@ class Backlog:
         """
         if not self.holds(position):
             raise ValueError(f"position {position} is not in {self.start}..{self.end}")
-        tail_start = self.end - len(self._tail)
-        if position >= tail_start:
-            at = position - tail_start
-            return bytes(self._tail[at : at + limit])
+        if position >= self._tail_start:
+            at = position - self._tail_start
+            self._tail = [b"".join(self._tail)]
+            return self._tail[0][at : at + limit]
         i = bisect_right(self._positions, position) - 1
         at = position - self._positions[i]
         block = self._blocks[i]
@@ -88,9 +90,7 @@ class Backlog:
         count = 0
         while count < len(self._blocks):
             following = (
-                self._positions[count + 1]
-                if count + 1 < len(self._blocks)
-                else self.end - len(self._tail)
+                self._positions[count + 1] if count + 1 < len(self._blocks) else self._tail_start
             )
             if following > keep_from:
                 break

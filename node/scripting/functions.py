@@ -326,7 +326,7 @@ class Functions(Component):
             raise
         self._record()
         if not is_portable(argv[2]):
-            ctx.propagate(*argv[:2], dump_libraries(texts, False), *argv[3:])
+            ctx.propagate([*argv[:2], dump_libraries(texts, False), *argv[3:]])
         return OK
 
     @GROUP.command(
@@ -390,9 +390,7 @@ class Functions(Component):
         if script is None:
             raise ReplyError(NO_FUNCTION)
         count = script_key_count(argv, b"ERR Bad number of keys provided")
-        return self._runner.start(
-            ctx, argv, script, argv[3 : 3 + count], argv[3 + count :], read_only
-        )
+        return self._runner.start(ctx, argv, script, count, read_only)
 
     @GROUP.command(
         "fcall",

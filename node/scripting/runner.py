@@ -5,8 +5,10 @@ EVAL and FCALL share this. The checks and their texts follow Redis's script.c.
 
 from __future__ import annotations
 
-from functools import partial
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
+
+from mypy_extensions import mypyc_attr
 
 from sentrio.node.engine.command import (
     DENYOOM,
@@ -115,12 +117,14 @@ class Script:
         self.check = _make_check(flags)  # the command that represents it to the guards
 
 
+@mypyc_attr(acyclic=True, free_list_len=1)
 class ScriptRun:
     """The state of a running script."""
 
     __slots__ = (
         "script",
         "argv",
+        "key_count",
         "caller",
         "read_only",
         "asking",
@@ -138,6 +142,7 @@ class ScriptRun:
     ) -> None:
         self.script = script
         self.argv = argv  # the request that runs it
+        self.key_count = 0  # its keys follow its first three words, and precede its arguments
         self.caller = caller
         self.read_only = read_only
         self.asking = caller.asking  # holds for the script and its commands
@@ -169,6 +174,7 @@ class Runner:
         self.memory_limit = 0  # the bytes that Lua may use while a script runs
         self.growth_limit = 0  # the bytes that a script may add to the data or the log; 0: any
         self._pause_ns = 0  # when to do other work
+        self._handler: Callable[[], Reply] = self._execute  # bound once, not for each script
 
     # Running.
 
@@ -181,8 +187,7 @@ class Runner:
         caller: Session,
         argv: list[bytes],
         script: Script,
-        keys: list[bytes],
-        arguments: list[bytes],
+        key_count: int,
         read_only: bool,
     ) -> Reply:
         """Run a script for the request ``argv`` of ``caller``. Return its reply.
@@ -193,15 +198,17 @@ class Runner:
         if refusal is not None:
             return self._fail(caller, refusal, False)
         read_only = read_only or bool(script.flags and script.flags & NO_WRITES)
-        run = ScriptRun(script, argv, caller, read_only, self.engine.is_full)
+        run = self.run = ScriptRun(script, argv, caller, read_only, self.engine.is_full)
+        run.key_count = key_count
         if not caller.in_exec:
             caller.asking = False
-        return self.engine.suspension.run(
-            caller, argv, partial(self._execute, run, keys, arguments)
-        )
+        return self.engine.suspension.run(caller, argv, self._handler)
 
-    def _execute(self, run: ScriptRun, keys: list[bytes], arguments: list[bytes]) -> Reply:
+    def _execute(self) -> Reply:
         engine = self.engine
+        run = self.run
+        assert run is not None
+        keys, arguments = run.argv[3 : 3 + run.key_count], run.argv[3 + run.key_count :]
         caller = run.caller
         client = self.client
         client.db = caller.db
@@ -219,8 +226,7 @@ class Runner:
         opens_unit = not engine.propagation.in_unit
         if opens_unit:
             engine.propagation.begin_unit()
-        self.run = run
-        if keys and engine.cluster is not None:
+        if keys and engine.cluster is not None and script.flags is not None:
             run.slot = engine.cluster.find_slot(keys[0])
         try:
             result = machine.run(script.number, keys, arguments, script.is_function)
@@ -306,7 +312,10 @@ class Runner:
             if argv:
                 return {b"err": b"ERR Lua redis lib command arguments must be strings or integers"}
             return {b"err": b"ERR Please specify at least one argument for this redis lib call"}
-        command = self.engine.table.find(argv)
+        table = self.engine.table
+        command: Command | Error | None = table.lookup.get(argv[0])
+        if type(command) is not Command or command.subcommands is not None:
+            command = table.find(argv)
         if type(command) is not Command:
             return self._reject(None, b"ERR Unknown Redis command called from script")
         if not command.accepts(len(argv)):

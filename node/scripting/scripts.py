@@ -255,9 +255,7 @@ class Scripts(Component):
                 raise ReplyError(NO_SCRIPT)
         else:
             script = self.find(argv[1], ctx)
-        return self.runner.start(
-            ctx, argv, script, argv[3 : 3 + count], argv[3 + count :], read_only
-        )
+        return self.runner.start(ctx, argv, script, count, read_only)
 
     @GROUP.command(
         "eval",

@@ -243,13 +243,13 @@ def test_a_stored_result_replaces_all_that_was_there(
 def test_nothing_is_kept_for_a_log_that_nobody_reads(
     server: LocalServer, client: LocalClient
 ) -> None:
-    client.session.propagate(b"SREM", b"key", b"member")
+    client.session.propagate([b"SREM", b"key", b"member"])
     client.session.propagate_nothing()
     assert client.session.effects is None
     assert not server.keyspace.pending
     follow_log(server)
     session = server.connect().session
-    session.propagate(b"SREM", b"key", b"member")
+    session.propagate([b"SREM", b"key", b"member"])
     assert session.effects == [[b"SREM", b"key", b"member"]]
 
 
