@@ -64,9 +64,6 @@ def test_both_versions_are_equal() -> None:
             fast, start, stop
         )
         assert bitwise.PYTHON_FALLBACKS[2](fast) == bitwise.locate_element(fast)
-        sparse = bytearray(16) + bytearray(draw.randbytes(draw.choice([0, 1, 300])))
-        for index in (0, 1, 100, draw.randrange(16384), 16383):
-            assert bitwise.PYTHON_FALLBACKS[4](sparse, index) == bitwise.find_run(sparse, index)
     dense = bytearray(12304), bytearray(12304)
     for number in range(30_000):
         element = b"%d" % number
@@ -77,9 +74,9 @@ def test_both_versions_are_equal() -> None:
     for head in (b"", b"HYLL", b"HYLL\0", b"HYLL\1", b"HYLL\2", b"HYLD\1"):
         for size in (4, 15, 16, 100, 12304):
             value = head.ljust(size, b"\x7f")
-            assert bitwise.PYTHON_FALLBACKS[5](value) == bitwise.read_estimate(value)
+            assert bitwise.PYTHON_FALLBACKS[4](value) == bitwise.read_estimate(value)
             outdated = value[:15] + b"\x80" + value[16:]
-            assert bitwise.PYTHON_FALLBACKS[5](outdated) == bitwise.read_estimate(
+            assert bitwise.PYTHON_FALLBACKS[4](outdated) == bitwise.read_estimate(
                 bytearray(outdated)
             )
 
@@ -95,12 +92,12 @@ def test_registers_are_read_alike(count: int) -> None:
     whole = bytes(editor.value)
     at = draw.randrange(16, len(whole))
     for value in (whole, whole[:-1], whole + b"\x80", whole[:at] + b"\x41" + whole[at + 1 :]):
-        assert bitwise.count_registers(value, False) == bitwise.PYTHON_FALLBACKS[7](value, False)
+        assert bitwise.count_registers(value, False) == bitwise.PYTHON_FALLBACKS[6](value, False)
         fast = bytearray(draw.choices(range(3), k=REGISTERS))
         slow = fast.copy()
         is_valid = bitwise.merge_registers(fast, value)
-        assert is_valid == bitwise.PYTHON_FALLBACKS[6](slow, value)
+        assert is_valid == bitwise.PYTHON_FALLBACKS[5](slow, value)
         assert is_valid or value is not whole
         if is_valid:
             assert fast == slow
-            assert bitwise.count_registers(fast, True) == bitwise.PYTHON_FALLBACKS[7](slow, True)
+            assert bitwise.count_registers(fast, True) == bitwise.PYTHON_FALLBACKS[6](slow, True)

@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+import math
+import random
+import struct
+
 import pytest
 
 from sentrio.node.keyspace.database import CLIENTS_PAUSED
 from sentrio.node.keyspace.keyspace import Keyspace
+from sentrio.node.services.keys.sort import sort_by_weight, sort_pairs
+from tests.implementations import Implementation
 from tests.inprocess import LocalServer, follow_log, read_log
 from tests.wire import NULL_BULK, OK, QUEUED, Client, Error, Reply, Simple
 
@@ -251,6 +257,15 @@ def test_sort_reads_numbers_as_c_does(server: LocalServer) -> None:
         assert client("SORT", "list") == refused
         assert client("SORT", "list", "STORE", "target") == refused
         assert client("EXISTS", "target") == 0
+
+
+def test_elements_of_equal_weight_are_sorted_by_their_bytes(implementation: Implementation) -> None:
+    draw = random.Random(1)
+    weights = [draw.choice([-math.inf, -1.5, -0.0, 0.0, 2.0, math.inf]) for _ in range(300)]
+    elements = [draw.randbytes(draw.randrange(3)) for _ in weights]
+    expected = [element for _, element in sorted(zip(weights, elements, strict=True))]
+    implementation.choose(sort_by_weight, sort_pairs)(elements, struct.pack("<300d", *weights))
+    assert elements == expected
 
 
 def test_sort_follows_strings_changed_in_place(server: LocalServer) -> None:

@@ -262,7 +262,7 @@ class Introspection(Component):
         if not isinstance(command, Command):
             raise ReplyError(b"ERR Invalid command specified")
         spec = command.spec
-        if spec.key_finder is None and all("not_key" in keys.flags for keys in spec.keys):
+        if spec.key_finder is None and not any(keys.is_key for keys in spec.keys):
             raise ReplyError(b"ERR The command has no key arguments")
         if not command.accepts(len(argv)):
             raise ReplyError(b"ERR Invalid number of arguments specified for command")

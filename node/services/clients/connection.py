@@ -320,7 +320,7 @@ class Connections(Component):
             state = self.engine.keyspace.logged_states.get(name)
             if state is not None:
                 state.replay(entry)
-                ctx.propagate(*argv)
+                ctx.propagate(argv)
         return argv[1]
 
     @GROUP.command(

@@ -202,7 +202,7 @@ def find_key_layout(command: Command) -> int:
     """Return the command's key layout: NO_KEYS, FIRST_KEY_ONLY or ANY_KEYS."""
     spec = command.spec
     if spec.key_finder is None:
-        keys = [keys for keys in spec.keys if "not_key" not in keys.flags]
+        keys = [keys for keys in spec.keys if keys.is_key]
         if not keys:
             return NO_KEYS
         only = keys[0]

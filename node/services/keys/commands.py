@@ -461,7 +461,7 @@ def _flush(ctx: Session, argv: list[bytes], databases: list[Database]) -> Reply:
             pass
     # Logged even if there were no keys, since a replica may have some.
     keyspace.pending = True
-    ctx.propagate(*argv)
+    ctx.propagate(argv)
     return OK
 
 

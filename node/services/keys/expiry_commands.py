@@ -14,7 +14,7 @@ from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.options import expiry_error
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_GENERIC
-from sentrio.node.protocol.number import MAX_INTEGER, MIN_INTEGER
+from sentrio.node.protocol.number import fits_integer
 from sentrio.node.protocol.resp import Reply, ReplyError
 
 GROUP: Final = Group("generic")
@@ -47,7 +47,7 @@ def _expire(ctx: Session, argv: list[bytes], base: int, scale: int) -> Reply:
     """Make ``argv[1]`` expire ``argv[2]`` units of ``scale`` ms after ``base`` (Unix ms)."""
     flags = _parse_conditions(argv) if len(argv) > 3 else 0
     deadline = integer(argv[2]) * scale
-    if not MIN_INTEGER <= deadline <= MAX_INTEGER - base:
+    if not fits_integer(deadline) or not fits_integer(deadline + base):
         raise expiry_error(ctx)
     deadline += base
     name = argv[1]
@@ -68,11 +68,12 @@ def _expire(ctx: Session, argv: list[bytes], base: int, scale: int) -> Reply:
     if deadline <= ctx.now and db.keyspace.expiring:
         db.delete(name)
         db.changed(name, None, EVENT_GENERIC, b"del")
-        ctx.propagate(db.keyspace.expire_command, name)
+        ctx.propagate([db.keyspace.expire_command, name])
         return 1
     db.set_deadline(name, deadline)
     db.changed(name, None, EVENT_GENERIC, b"expire")
-    ctx.propagate(b"PEXPIREAT", name, b"%d" % deadline, *argv[3:])
+    if ctx.engine.command_log.readers:
+        ctx.propagate([b"PEXPIREAT", name, b"%d" % deadline, *argv[3:]])
     return 1
 
 

@@ -5,8 +5,12 @@ Semantics follow Redis's ``sort.c``. Strings are compared byte by byte, as in th
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import struct
+from collections.abc import Callable, Sequence
 from typing import Final
+
+from librt.strings import BytesWriter, write_f64_le
+from mypy_extensions import mypyc_attr
 
 from sentrio.node.engine.arguments import SYNTAX_ERROR, WRONG_TYPE, cut_at_nul
 from sentrio.node.engine.command import Group, key, keys_unknown
@@ -16,9 +20,10 @@ from sentrio.node.engine.offloading import LIST_NS, LOOKUP_NS, SORT_NS, offload_
 from sentrio.node.engine.options import take_limit
 from sentrio.node.engine.session import GATE_RESTRICTED, Session
 from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_KEY_MISS, EVENT_LIST, Database
-from sentrio.node.protocol.number import LEADING_SPACE, parse_float
+from sentrio.node.protocol.number import LEADING_SPACE, parse_decimal, parse_float
 from sentrio.node.protocol.resp import Reply, ReplyError
 from sentrio.node.structures.collection import Collection
+from sentrio.node.system.compilation import USE_C
 from sentrio.node.types.hash.commands import expire_fields_if_needed
 from sentrio.node.types.hash.value import Hash
 from sentrio.node.types.list.value import List
@@ -69,6 +74,7 @@ class SortPattern:
         return bytes(value) if type(value) is bytearray else None
 
 
+@mypyc_attr(acyclic=True, free_list_len=1)
 class SortOptions:
     """The options of a SORT.
 
@@ -124,6 +130,9 @@ def _may_follow(ctx: Session, argv: list[bytes]) -> bool:
 
 def _parse_weight(text: bytes) -> float:
     """Return the number that strtod reads from the whole text; an empty text is zero."""
+    decimal = parse_decimal(text)
+    if decimal == decimal:
+        return decimal
     number = parse_float(text)
     if number is None:
         text = cut_at_nul(text)
@@ -134,7 +143,7 @@ def _parse_weight(text: bytes) -> float:
 
 
 def _in_order(db: Database, elements: list[bytes], options: SortOptions) -> list[bytes]:
-    """Return the elements, sorted according to the options."""
+    """Return the elements, sorted according to the options. The list may be reused."""
     by = options.by
     descending = options.descending
     if options.alpha:
@@ -146,28 +155,29 @@ def _in_order(db: Database, elements: list[bytes], options: SortOptions) -> list
             # Elements whose BY key is missing are first.
             texts[element] = (text is not None, text or b"")
         return sorted(elements, key=texts.__getitem__, reverse=descending)
-    weights: list[float] = []
+    weights = BytesWriter()
     for element in elements:
         text = element if by is None else by.follow(db, element)
-        weights.append(0.0 if text is None else _parse_weight(text))
-    found = _sort_by_weight(elements, weights)
+        write_f64_le(weights, 0.0 if text is None else _parse_weight(text))
+    sort_by_weight(elements, weights.getvalue())
     if descending:
-        found.reverse()
-    return found
+        elements.reverse()
+    return elements
 
 
-def _sort_by_weight(elements: list[bytes], weights: list[float]) -> list[bytes]:
-    """Return the elements in the order of their weights, and those of equal weight in their own."""
-    # Python compares floats several times as fast as pairs, so ties are ordered afterwards.
-    order = sorted(range(len(elements)), key=weights.__getitem__)
-    found = [elements[at] for at in order]
-    start = 0
-    for at in range(1, len(order) + 1):
-        if at == len(order) or weights[order[at]] != weights[order[start]]:
-            if at - start > 1:
-                found[start:at] = sorted(found[start:at])
-            start = at
-    return found
+def sort_pairs(elements: list[bytes], weights: bytes) -> None:
+    """The Python fallback for `sort_by_weight` of bits.c."""
+    pairs = sorted(zip(struct.iter_unpack("<d", weights), elements, strict=True))
+    elements[:] = [element for _, element in pairs]
+
+
+sort_by_weight: Callable[[list[bytes], bytes], None] = sort_pairs
+"""Sort elements in place by their weights, which are packed doubles, and ties by their bytes."""
+
+if USE_C:
+    from sentrio.node.native import bits
+
+    sort_by_weight = bits.sort_by_weight
 
 
 def _offload_if_slow(ctx: Session, value: Collection, chosen: int, options: SortOptions) -> None:
@@ -222,7 +232,8 @@ def _select(ctx: Session, name: bytes, options: SortOptions) -> list[bytes]:
     else:
         assert type(value) is SortedSet
         elements = value.range_members(0, size)
-    return _in_order(db, elements, options)[start:stop]
+    elements = _in_order(db, elements, options)
+    return elements if stop - start == size else elements[start:stop]
 
 
 def _look_up(ctx: Session, elements: list[bytes], options: SortOptions) -> Reply:

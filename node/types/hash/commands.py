@@ -29,7 +29,11 @@ from sentrio.node.engine.options import parse_random_pairs, scan_cursor, scan_op
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_HASH, EXPIRED_KEYS_VISIBLE, Database
 from sentrio.node.protocol.long_double import INFINITE, add_long_double, parse_long_double
-from sentrio.node.protocol.number import MAX_INTEGER, MIN_INTEGER, is_decimal, parse_integer
+from sentrio.node.protocol.number import (
+    fits_integer,
+    is_decimal,
+    parse_integer,
+)
 from sentrio.node.protocol.resp import OK, Encoded, Map, Reply, ReplyError
 from sentrio.node.structures.fields import ALL_BUCKETS
 from sentrio.node.types.hash.expiry import delete_expired
@@ -226,7 +230,7 @@ def hincrby(ctx: Session, argv: list[bytes]) -> Reply:
         if old is None:
             raise ReplyError(b"ERR hash value is not an integer")
         number += old
-        if not MIN_INTEGER <= number <= MAX_INTEGER:
+        if not fits_integer(number):
             raise ReplyError(b"ERR increment or decrement would overflow")
     value.set(field, b"%d" % number, keep_deadline=True)
     db.changed(argv[1], value, EVENT_HASH, b"hincrby")
@@ -264,9 +268,9 @@ def hincrbyfloat(ctx: Session, argv: list[bytes]) -> Reply:
     _set_field(db, name, value, field, result, b"hincrbyfloat")
     # Propagate the result, not the increment: another machine may round differently.
     if value is None or value.deadline(field) is None:
-        ctx.propagate(b"HSET", name, field, result)
+        ctx.propagate([b"HSET", name, field, result])
     else:
-        ctx.propagate(b"HSETEX", name, b"KEEPTTL", b"FIELDS", b"1", field, result)
+        ctx.propagate([b"HSETEX", name, b"KEEPTTL", b"FIELDS", b"1", field, result])
     return result
 
 

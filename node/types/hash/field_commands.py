@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from mypy_extensions import mypyc_attr
+
 from sentrio.node.engine.arguments import (
     INT_MAX,
     SYNTAX_ERROR,
@@ -104,6 +106,7 @@ _HSETEX: Final = _FieldSyntax(
 )
 
 
+@mypyc_attr(acyclic=True, free_list_len=1)
 class _FieldOptions:
     """The parsed options and fields of a command, which may come in any order.
 
@@ -201,7 +204,7 @@ def _delete(ctx: Session, name: bytes, value: Hash, fields: list[bytes], count: 
     """Delete fields because their new deadline is in the past. Record ``count`` changes."""
     for field in fields:
         value.delete(field)
-        ctx.propagate(b"HDEL", name, field)
+        ctx.propagate([b"HDEL", name, field])
     _record_change(ctx.db, name, value, b"hdel", count)
     ctx.db.delete_if_empty(name, value)
 
@@ -214,7 +217,7 @@ def _propagate_deadline(
         return
     count = b"%d" % len(fields)
     time = b"%d" % deadline
-    ctx.propagate(b"HPEXPIREAT", name, time, *condition, b"FIELDS", count, *fields)
+    ctx.propagate([b"HPEXPIREAT", name, time, *condition, b"FIELDS", count, *fields])
 
 
 # Setting deadlines.
@@ -358,7 +361,7 @@ def hpersist(ctx: Session, argv: list[bytes]) -> Reply:
         _record_change(db, argv[1], value, b"hpersist", count)
         if len(current) < len(fields):
             # Omit the expired fields, which a replay would otherwise revive.
-            ctx.propagate(b"HPERSIST", argv[1], b"FIELDS", b"%d" % len(current), *current)
+            ctx.propagate([b"HPERSIST", argv[1], b"FIELDS", b"%d" % len(current), *current])
     return replies
 
 
@@ -476,7 +479,7 @@ def hgetex(ctx: Session, argv: list[bytes]) -> Reply:
         count = sum([value.remove_deadline(field) for field in present])
         if count:
             _record_change(db, name, value, b"hpersist", count)
-            ctx.propagate(b"HPERSIST", name, b"FIELDS", b"%d" % len(present), *present)
+            ctx.propagate([b"HPERSIST", name, b"FIELDS", b"%d" % len(present), *present])
     elif not present or deadline is None:
         return replies
     elif deadline <= ctx.now and db.keyspace.expiring:
@@ -542,7 +545,7 @@ def hsetex(ctx: Session, argv: list[bytes]) -> Reply:
         db.reindex(name, value)
         # Put the option first: unlike Redis, Valkey rejects options after the fields.
         ttl_option = [b"KEEPTTL"] if options.has_ttl_keyword else []
-        ctx.propagate(b"HSETEX", name, *ttl_option, b"FIELDS", count, *words)
+        ctx.propagate([b"HSETEX", name, *ttl_option, b"FIELDS", count, *words])
         return 1
     if deadline <= ctx.now and db.keyspace.expiring:
         _delete(ctx, name, value, list(dict.fromkeys(fields)), 0)
@@ -551,7 +554,7 @@ def hsetex(ctx: Session, argv: list[bytes]) -> Reply:
         value.set_deadline(field, deadline)
     _record_change(db, name, value, b"hexpire", 0)
     if ctx.engine.command_log.readers:
-        ctx.propagate(b"HSETEX", name, b"PXAT", b"%d" % deadline, b"FIELDS", count, *words)
+        ctx.propagate([b"HSETEX", name, b"PXAT", b"%d" % deadline, b"FIELDS", count, *words])
     return 1
 
 
@@ -581,5 +584,5 @@ def hgetdel(ctx: Session, argv: list[bytes]) -> Reply:
     if count:
         _record_change(db, name, value, b"hdel", count)
         db.delete_if_empty(name, value)
-        ctx.propagate(b"HDEL", name, *fields)
+        ctx.propagate([b"HDEL", name, *fields])
     return replies

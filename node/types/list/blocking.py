@@ -69,11 +69,11 @@ def _pop_or_wait(ctx: Session, argv: list[bytes], left: bool) -> Reply:
         if left:
             element = value.pop_left()
             db.changed(name, value, EVENT_LIST, b"lpop")
-            ctx.propagate(b"LPOP", name)
+            ctx.propagate([b"LPOP", name])
         else:
             element = value.pop_right()
             db.changed(name, value, EVENT_LIST, b"rpop")
-            ctx.propagate(b"RPOP", name)
+            ctx.propagate([b"RPOP", name])
         db.delete_if_empty(name, value)
         return [name, element]
     return ctx.engine.blocking.wait_for_keys(ctx, argv, keys, List, timeout, NULL_ARRAY)
@@ -115,7 +115,7 @@ def blmove(ctx: Session, argv: list[bytes]) -> Reply:
     element = move(ctx.db, argv[1], argv[2], from_left, to_left)
     if element is None:
         return _wait_for_source(ctx, argv, timeout)
-    ctx.propagate(b"LMOVE", argv[1], argv[2], argv[3], argv[4])
+    ctx.propagate([b"LMOVE", argv[1], argv[2], argv[3], argv[4]])
     return element
 
 
@@ -140,7 +140,7 @@ def blmovem(ctx: Session, argv: list[bytes]) -> Reply:
             ctx, argv, [options.source], List, timeout, NULL_ARRAY, wakes_on_replace=options.exact
         )
     order = b"OBO" if options.one_by_one else b"BULK"
-    ctx.propagate(b"LMOVEM", *argv[1:5], b"EXACTLY", b"%d" % len(elements), order)
+    ctx.propagate([b"LMOVEM", *argv[1:5], b"EXACTLY", b"%d" % len(elements), order])
     return elements
 
 
@@ -163,7 +163,7 @@ def brpoplpush(ctx: Session, argv: list[bytes]) -> Reply:
     element = move(ctx.db, argv[1], argv[2], False, True)
     if element is None:
         return _wait_for_source(ctx, argv, timeout)
-    ctx.propagate(b"RPOPLPUSH", argv[1], argv[2])
+    ctx.propagate([b"RPOPLPUSH", argv[1], argv[2]])
     return element
 
 

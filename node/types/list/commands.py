@@ -429,7 +429,7 @@ def pop_from_first_key(ctx: Session, keys: list[bytes], left: bool, count: int) 
         value = find_typed_for_write(db, name, List)
         if value is not None:
             elements = pop_elements(db, name, value, left, count)
-            ctx.propagate(b"LPOP" if left else b"RPOP", name, b"%d" % len(elements))
+            ctx.propagate([b"LPOP" if left else b"RPOP", name, b"%d" % len(elements)])
             return [name, elements]
     return None
 

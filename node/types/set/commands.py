@@ -288,7 +288,7 @@ def spop(ctx: Session, argv: list[bytes]) -> Reply:
     db.changed(name, value, EVENT_SET, b"spop")
     if not len(value.elements):
         db.delete_if_empty(name, value)
-    ctx.propagate(b"SREM", name, member)
+    ctx.propagate([b"SREM", name, member])
     return member
 
 
@@ -308,7 +308,7 @@ def _pop_many(ctx: Session, argv: list[bytes]) -> Reply:
         db.changed(name, None, EVENT_SET, b"spop", size)
         db.notify(EVENT_GENERIC, b"del", name)
         lazy = ctx.engine.config.boolean("lazyfree-lazy-server-del")
-        ctx.propagate(b"UNLINK" if lazy else b"DEL", name)
+        ctx.propagate([b"UNLINK" if lazy else b"DEL", name])
         return SetReply(members)
     rng = db.keyspace.random
     if (size - count) * SPOP_REBUILD_RATIO > count:
@@ -322,7 +322,7 @@ def _pop_many(ctx: Session, argv: list[bytes]) -> Reply:
         db.put(name, value, keep_ttl=True)
     db.changed(name, value, EVENT_SET, b"spop", count)
     for start in range(0, count, SREM_BATCH_SIZE):
-        ctx.propagate(b"SREM", name, *members[start : start + SREM_BATCH_SIZE])
+        ctx.propagate([b"SREM", name, *members[start : start + SREM_BATCH_SIZE]])
     return SetReply(members)
 
 

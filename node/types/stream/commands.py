@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from librt.strings import BytesWriter
+from mypy_extensions import mypyc_attr
 
 from sentrio.node.engine.arguments import (
     NO_SUCH_KEY,
@@ -39,7 +40,6 @@ from sentrio.node.types.stream.entry_id import (
     MAX_ID_BYTES,
     MAX_UINT64,
     format_id,
-    format_id_parts,
     parse_id,
     parse_id_part,
 )
@@ -110,9 +110,10 @@ def write_entry(out: BytesWriter, entry: StreamEntry) -> None:
 
 
 def _describe(entry: StreamEntry) -> list[Reply]:
-    return [format_id_parts(entry.time, entry.sequence), entry.words]
+    return [b"%d-%d" % (entry.time, entry.sequence), entry.words]
 
 
+@mypyc_attr(acyclic=True, free_list_len=1)
 class _AddTrimOptions:
     """The options of XADD and XTRIM.
 
@@ -285,7 +286,7 @@ class _AddTrimOptions:
 def propagate_acks(ctx: Session, name: bytes, references: ReferencePolicy) -> None:
     """Propagate XACK for the pending entries that a deletion has removed from their groups."""
     for group, identifiers in references.acknowledged.items():
-        ctx.propagate(b"XACK", name, group, *[format_id(each) for each in identifiers])
+        ctx.propagate([b"XACK", name, group, *[format_id(each) for each in identifiers]])
 
 
 # Writing.
@@ -380,11 +381,11 @@ def xadd(ctx: Session, argv: list[bytes]) -> Reply:
                     logged = argv.copy()
                 logged[at] = text
         if logged is not argv:
-            ctx.propagate(*logged)
+            ctx.propagate(logged)
         if options is not None and options.producer and not had_producers and not ctx.is_replaying:
             propagate_producer_limits(ctx, name, stream)
             if identifier in stream:  # XCFGSET clears the IID on a replica with other limits
-                ctx.propagate(b"XIDMPRECORD", name, options.producer, options.iid, text)
+                ctx.propagate([b"XIDMPRECORD", name, options.producer, options.iid, text])
     return text
 
 
@@ -395,8 +396,14 @@ def propagate_producer_limits(ctx: Session, name: bytes, value: Stream) -> None:
     """
     producers = value.get_producers()
     ctx.propagate(
-        *(b"XCFGSET", name, b"IDMP-DURATION", b"%d" % producers.duration),
-        *(b"IDMP-MAXSIZE", b"%d" % producers.max_size),
+        [
+            b"XCFGSET",
+            name,
+            b"IDMP-DURATION",
+            b"%d" % producers.duration,
+            b"IDMP-MAXSIZE",
+            b"%d" % producers.max_size,
+        ]
     )
 
 
@@ -428,7 +435,7 @@ def _reply_to_duplicate(
     ctx.db.changed_quietly(argv[1], stream)
     logged = argv.copy()
     logged[at] = text
-    ctx.propagate(*logged)
+    ctx.propagate(logged)
     return text
 
 
@@ -484,9 +491,9 @@ def xtrim(ctx: Session, argv: list[bytes]) -> Reply:
     if deleted:
         db.changed(name, value, EVENT_STREAM, b"xtrim", deleted)
         if options.policy:
-            ctx.propagate(argv[0], name, *options.propagate_acks_and_rewrite(ctx, name, value))
+            ctx.propagate([argv[0], name, *options.propagate_acks_and_rewrite(ctx, name, value)])
         elif not options.exact:
-            ctx.propagate(*options.make_exact(argv, value))
+            ctx.propagate(options.make_exact(argv, value))
     return deleted
 
 

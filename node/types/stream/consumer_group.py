@@ -203,20 +203,19 @@ class PendingList:
             return None
         at = self._find_chunk(identifier)
         ids = self._ids[at]
-        index = bisect_left(ids, identifier)
-        if index == len(ids) or ids[index] != identifier:
-            return None
+        index = 0  # the common case: entries are acknowledged in order
+        if ids[0] != identifier:
+            index = bisect_left(ids, identifier)
+            if index == len(ids) or ids[index] != identifier:
+                return None
         self.count -= 1
-        pel_entry = self._entries[at][index]
-        if len(ids) == 1:
-            if self._starts:
-                del self._starts[max(at - 1, 0)]
-            del self._ids[at]
-            del self._entries[at]
-        else:
-            del ids[index]
-            del self._entries[at][index]
-        return pel_entry
+        if len(ids) > 1:
+            ids.pop(index)
+            return self._entries[at].pop(index)
+        if self._starts:
+            self._starts.pop(max(at - 1, 0))
+        self._ids.pop(at)
+        return self._entries.pop(at)[0]
 
     def drain(self, budget: int) -> int:
         """Remove up to about `budget` pending entries, and return how many were removed."""

@@ -95,7 +95,7 @@ class _Deletion:
             db.changed_quietly(name, self._value, len(identifiers))
         if self._deleted:
             db.changed(name, self._value, EVENT_STREAM, b"xdel", len(self._deleted))
-            self._ctx.propagate(b"XDEL", name, *self._deleted)
+            self._ctx.propagate([b"XDEL", name, *self._deleted])
 
 
 @GROUP.command(

@@ -27,7 +27,7 @@ from sentrio.node.structures.listpack import (
     write_integer,
     write_text,
 )
-from sentrio.node.types.stream.entry_id import MAX_UINT64
+from sentrio.node.types.stream.entry_id import MAX_ID, MAX_UINT64
 
 DELETED: Final = 1
 SAME_FIELDS: Final = 2
@@ -50,7 +50,7 @@ UNKNOWN_COUNT: Final = 65535
 _MAX_SMALL_INT: Final = (1 << 62) - 1
 
 
-@mypyc_attr(acyclic=True)
+@mypyc_attr(acyclic=True, free_list_len=1)
 class StreamEntry:
     """An entry that was read from a stream. `words` alternates fields and values."""
 
@@ -94,7 +94,7 @@ def measure_number(number: i64) -> i64:
     return 5 if number < 8388608 else 6
 
 
-_NO_ENTRIES: list[bytes] = []
+_NO_ENTRIES: Final[list[bytes]] = []
 """The empty append buffer that all blocks share. It must never be modified."""
 
 
@@ -139,7 +139,7 @@ class EntryBlock:
     @property
     def data(self) -> bytes:
         """The listpack's items, except for the two leading counts."""
-        if self._buffered:
+        if self._buffered is not _NO_ENTRIES:
             self._data = b"".join([self._data, *self._buffered])
             self._buffered = _NO_ENTRIES
         return self._data
@@ -180,8 +180,9 @@ class EntryBlock:
 
     # Adding.
 
-    def append(self, time: int, sequence: int, words: list[bytes], same_fields: bool) -> None:
-        """Append an entry with a higher ID. `same_fields`: it has the first entry's fields."""
+    def append(self, time: int, sequence: int, words: list[bytes]) -> None:
+        """Append an entry with a higher ID."""
+        same_fields = self._has_fields(words)
         out = BytesWriter()
         count: i64 = len(words)
         write_integer(out, SAME_FIELDS if same_fields else 0)
@@ -212,6 +213,21 @@ class EntryBlock:
         self._last_time = time
         self._last_sequence = sequence
         self.live += 1
+
+    def _has_fields(self, words: list[bytes]) -> bool:
+        """Return whether these words have the fields of the first entry."""
+        data = self._data
+        count: i64 = len(words)
+        if read_integer(data, 0) * 2 != count:
+            return False
+        at: i64 = 0
+        index: i64 = 0
+        while index < count:
+            at = find_end(data, at)
+            if read_text(data, at) != words[index]:
+                return False
+            index += 2
+        return True
 
     # Navigation. A position is the byte offset of an entry in `data`.
 
@@ -334,7 +350,7 @@ class EntryBlock:
         count: i64 = len(fields)
         at: i64 = self._seek(low >> 64, low & MAX_UINT64, count)
         end: i64 = len(data)
-        if high < self.last_id:
+        if high != MAX_ID and high < self.last_id:
             high += 1
             end = self._seek(high >> 64, high & MAX_UINT64, count)
         left: i64 = limit - len(found)
@@ -373,13 +389,14 @@ class EntryBlock:
         fields = self.fields()
         count: i64 = len(fields)
         at: i64 = len(self.data)
-        if high < self.last_id:
+        if high != MAX_ID and high < self.last_id:
             high += 1
             at = self._seek(high >> 64, high & MAX_UINT64, count)
         start: i64 = self._seek(low >> 64, low & MAX_UINT64, count)
+        data = self.data
         while at > start and len(found) < limit:
             at = self._previous_offset(at)
-            if not self.data[at] & DELETED:
+            if not data[at] & DELETED:
                 found.append(self._get(at, fields))
 
     def _get(self, at: i64, fields: list[bytes]) -> StreamEntry:
@@ -484,8 +501,9 @@ class EntryBlock:
         self.dead += len(identifiers)
 
 
-def create_block(time: int, sequence: int, words: list[bytes], fields: list[bytes]) -> EntryBlock:
+def create_block(time: int, sequence: int, words: list[bytes]) -> EntryBlock:
     """Return a new block that contains one entry."""
+    fields = words[::2]
     out = BytesWriter()
     write_integer(out, len(fields))
     for field in fields:
@@ -493,7 +511,7 @@ def create_block(time: int, sequence: int, words: list[bytes], fields: list[byte
     write_integer(out, 0)
     identifier = time << 64 | sequence
     block = EntryBlock(identifier, identifier, 0, 0, len(fields) + 2, out.getvalue())
-    block.append(time, sequence, words, True)
+    block.append(time, sequence, words)
     return block
 
 

@@ -14,10 +14,11 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from librt.strings import BytesWriter
-from mypy_extensions import i64
-
-from sentrio.node.protocol.number import DIGITS, PADDED_DIGITS, parse_integer
+from sentrio.node.protocol.number import (
+    is_integer,
+    parse_integer,
+    to_integer,
+)
 
 MAX_UINT64: Final = (1 << 64) - 1
 """The maximum timestamp and the maximum sequence number."""
@@ -27,13 +28,8 @@ MAX_ID: Final = (1 << 128) - 1
 MAX_ID_BYTES: Final = 127
 """Longer arguments are rejected as invalid IDs."""
 
-_FAST_PATH_LIMIT: Final = 1 << 62
-"""Smaller numbers are formatted by the fast path."""
-
 _LENIENT: Final = re.compile(rb"[ \t\n\v\f\r]*([+-]?)([0-9]+)")
 """The syntax of strtoull, which Redis falls back to for numbers that are not in canonical form."""
-
-_SEQUENCE_SUFFIXES: Final = [b"-%d" % number for number in range(1000)]
 
 
 def join_id(time: int, sequence: int) -> int:
@@ -43,25 +39,7 @@ def join_id(time: int, sequence: int) -> int:
 
 def format_id(identifier: int) -> bytes:
     """Format an ID as ``<ms>-<seq>``."""
-    return format_id_parts(identifier >> 64, identifier & MAX_UINT64)
-
-
-def format_id_parts(time: int, sequence: int) -> bytes:
-    """Format a timestamp and a sequence number as ``<ms>-<seq>``."""
-    if time < _FAST_PATH_LIMIT and sequence < 1000:
-        upper: i64 = time
-        head: i64 = upper // 1_000_000
-        if 1_000_000 <= head < 1_000_000_000:
-            # Fast path for timestamps of 13 to 15 digits, which includes present-day ones.
-            out = BytesWriter()
-            out.write(DIGITS[head // 1_000_000])
-            out.write(PADDED_DIGITS[head // 1000 % 1000])
-            out.write(PADDED_DIGITS[head % 1000])
-            out.write(PADDED_DIGITS[upper // 1000 % 1000])
-            out.write(PADDED_DIGITS[upper % 1000])
-            out.write(_SEQUENCE_SUFFIXES[sequence])
-            return out.getvalue()
-    return b"%d-%d" % (time, sequence)
+    return b"%d-%d" % (identifier >> 64, identifier & MAX_UINT64)
 
 
 def parse_id_part(text: bytes) -> int | None:
@@ -85,6 +63,9 @@ def parse_id(text: bytes, default_sequence: int) -> int | None:
     """
     if len(text) > MAX_ID_BYTES:
         return None
+    time, hyphen, sequence = text.partition(b"-")
+    if is_integer(time) and is_integer(sequence) and sequence[0] != 45:  # not negative
+        return join_id(to_integer(time), to_integer(sequence))
     time, hyphen, sequence = text.partition(b"\0")[0].partition(b"-")
     upper = parse_id_part(time)
     if upper is None:

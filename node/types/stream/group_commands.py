@@ -155,7 +155,7 @@ def _clamp_entries_read(ctx: Session, argv: list[bytes], value: Stream) -> None:
     group = value.groups[argv[3]]
     if group.entries_read > value.entries_added and not ctx.is_replaying:
         group.entries_read = value.entries_added
-        ctx.propagate(*argv)
+        ctx.propagate(argv)
         propagate_group_position(ctx, argv[2], argv[3], group)  # older servers do not cap it
 
 
@@ -582,7 +582,7 @@ def xclaim(ctx: Session, argv: list[bytes]) -> Reply:
         changes += 1
     if not ids and not entries:  # otherwise the propagated XCLAIM covers both
         if is_new:
-            ctx.propagate(b"XGROUP", b"CREATECONSUMER", name, argv[2], argv[3])
+            ctx.propagate([b"XGROUP", b"CREATECONSUMER", name, argv[2], argv[3]])
         if advanced:
             propagate_group_position(ctx, name, argv[2], group)
             changes = max(changes, 1)
@@ -656,7 +656,7 @@ def xautoclaim(ctx: Session, argv: list[bytes]) -> Reply:
             count -= 1
         pel_entry = group.pending.seek(identifier + 1) if identifier < MAX_ID else None
     if is_new and not ids and not entries:  # otherwise the propagated XCLAIM covers it
-        ctx.propagate(b"XGROUP", b"CREATECONSUMER", name, argv[2], argv[3])
+        ctx.propagate([b"XGROUP", b"CREATECONSUMER", name, argv[2], argv[3]])
     changes = len(ids) + len(entries) + len(deleted)
     if changes:
         ctx.db.changed_quietly(name, value, changes)

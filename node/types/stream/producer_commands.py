@@ -97,7 +97,7 @@ def xidmprecord(ctx: Session, argv: list[bytes]) -> Reply:
     if known is None or (known != identifier and ctx.is_replaying):  # expired on the master
         if value.producers is None and not ctx.is_replaying:
             propagate_producer_limits(ctx, name, value)
-            ctx.propagate(*argv)
+            ctx.propagate(argv)
         value.record_iid(producer, iid, identifier, 0)
         ctx.db.reindex(name, value)
         ctx.db.changed_quietly(name, value)

@@ -11,6 +11,7 @@ from __future__ import annotations
 from typing import Final
 
 from librt.strings import BytesWriter
+from mypy_extensions import mypyc_attr
 
 from sentrio.node.engine.arguments import SYNTAX_ERROR, cut_at_nul, find_typed, integer
 from sentrio.node.engine.command import Group, KeySpec
@@ -18,7 +19,7 @@ from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.meter import OVERSIZED
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_STREAM
-from sentrio.node.protocol.number import MAX_INTEGER
+from sentrio.node.protocol.number import fits_integer
 from sentrio.node.protocol.resp import (
     NULL_ARRAY,
     Encoded,
@@ -44,6 +45,7 @@ NEW_ENTRIES: Final = -1
 """Stands for ``>``: entries that have not yet been delivered to the group."""
 
 
+@mypyc_attr(acyclic=True, free_list_len=1)
 class _ReadOptions:
     """The arguments of XREAD or XREADGROUP.
 
@@ -155,11 +157,12 @@ def _parse_timeout(argument: bytes, now: int) -> int:
     timeout = integer(argument, b"ERR timeout is not an integer or out of range")
     if timeout < 0:
         raise ReplyError(b"ERR timeout is negative")
-    if timeout > MAX_INTEGER - now:
+    if not fits_integer(now + timeout):
         raise ReplyError(b"ERR timeout is out of range")
     return timeout
 
 
+@mypyc_attr(acyclic=True, free_list_len=1)
 class _ReadReply:
     """Builds the encoded reply: a map from keys to entries in RESP3, an array of pairs in RESP2."""
 
@@ -222,8 +225,8 @@ class _ReadReply:
             return None
         if 0 < self._max_size <= len(self._out):
             return OVERSIZED
-        head = b"*%d\r\n" if self._protocol == 2 else b"%%%d\r\n"
-        return Encoded(head % self._count + self._out.getvalue())
+        kind = b"*" if self._protocol == 2 else b"%"
+        return Encoded(b"%b%d\r\n%b" % (kind, self._count, self._out.getvalue()))
 
 
 @GROUP.command(
@@ -332,7 +335,8 @@ def xreadgroup(ctx: Session, argv: list[bytes]) -> Reply:
         at += 1
     ctx.propagate_nothing()
     response = _ReadReply(ctx, options)
-    for name, value, start in zip(options.keys, streams, starts, strict=True):
+    for index, name in enumerate(options.keys):
+        value, start = streams[index], starts[index]
         count = (
             response.limit(options.count)
             if options.max_count or options.max_size
@@ -361,7 +365,7 @@ def xreadgroup(ctx: Session, argv: list[bytes]) -> Reply:
                 owned = len(entries) if options.ack else 0
         if not owned and len(group.consumers) > known:
             # Otherwise the propagated XCLAIM creates the consumer.
-            ctx.propagate(b"XGROUP", b"CREATECONSUMER", name, options.group, options.consumer)
+            ctx.propagate([b"XGROUP", b"CREATECONSUMER", name, options.group, options.consumer])
     reply = response.finish()
     if reply is not None:
         return reply
@@ -608,10 +612,10 @@ def propagate_claim(
     An unowned entry gets here only if it was deleted from the stream, and is propagated as XACK.
     """
     if pel_entry.owner is None:
-        ctx.propagate(b"XACK", name, group_name, text)
+        ctx.propagate([b"XACK", name, group_name, text])
         return
     ctx.propagate(
-        *(
+        [
             b"XCLAIM",
             name,
             group_name,
@@ -620,15 +624,13 @@ def propagate_claim(
             text,
             b"TIME",
             b"%d" % pel_entry.delivery_time,
-        ),
-        *(
             b"RETRYCOUNT",
             b"%d" % pel_entry.delivery_count,
             b"FORCE",
             b"JUSTID",
             b"LASTID",
             format_id(group.last_id),
-        ),
+        ]
     )
 
 
@@ -637,6 +639,13 @@ def propagate_group_position(
 ) -> None:
     """Propagate a group's last delivered ID and read counter as XGROUP SETID."""
     ctx.propagate(
-        *(b"XGROUP", b"SETID", name, group_name, format_id(group.last_id)),
-        *(b"ENTRIESREAD", b"%d" % group.entries_read),
+        [
+            b"XGROUP",
+            b"SETID",
+            name,
+            group_name,
+            format_id(group.last_id),
+            b"ENTRIESREAD",
+            b"%d" % group.entries_read,
+        ]
     )

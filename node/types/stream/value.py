@@ -64,7 +64,6 @@ class Stream(Collection):
 
     __slots__ = (
         *(
-            "_fields",
             "entries_added",
             "blocks",
             "max_deleted_id",
@@ -88,8 +87,6 @@ class Stream(Collection):
         self.groups: dict[bytes, ConsumerGroup] = {}
         self.blocks: list[EntryBlock] = []
         self.producers: Producers | None = None
-        # A cache of the fields of the last block's first entry; empty if not cached.
-        self._fields: list[bytes] = []
 
     def __len__(self) -> int:
         """Return the number of items to free. It is at least 1, so an empty stream is kept."""
@@ -130,15 +127,11 @@ class Stream(Collection):
                 max_entries == 0 or block.live + block.dead < max_entries
             )
             if fits:
-                if not self._fields:
-                    self._fields = block.fields()
-                same_fields = self._has_fields(words)
                 old_memory = block.memory
-                block.append(time, sequence, words, same_fields)
+                block.append(time, sequence, words)
                 self.memory += block.memory - old_memory
         if not fits:
-            self._fields = words[::2]
-            new_block = create_block(time, sequence, words, self._fields)
+            new_block = create_block(time, sequence, words)
             blocks.append(new_block)
             self.memory += new_block.memory
         self.last_id = identifier
@@ -161,19 +154,6 @@ class Stream(Collection):
         if self.length == block.live:
             self._update_first_id()
 
-    def _has_fields(self, words: list[bytes]) -> bool:
-        """Return whether these are the fields of the last block's first entry."""
-        fields = self._fields
-        count: i64 = len(fields)
-        if count * 2 != len(words):
-            return False
-        at: i64 = 0
-        while at < count:
-            if fields[at] != words[at * 2]:
-                return False
-            at += 1
-        return True
-
     def _locate(self, identifier: int) -> int:
         """Return the index of the last block that begins at or before an ID, or -1."""
         blocks = self.blocks
@@ -195,8 +175,9 @@ class Stream(Collection):
         """Return up to `limit` entries with IDs from `low` to `high`."""
         found: list[StreamEntry] = []
         blocks = self.blocks
-        at = max(self._locate(low), 0)
-        while at < len(blocks) and len(found) < limit and blocks[at].first_id <= high:
+        at = max(self._locate(low), 0) if len(blocks) > 1 else 0
+        stop = len(blocks) if high == MAX_ID else self._locate(high) + 1
+        while at < stop and len(found) < limit:
             blocks[at].read(low, high, limit, found)
             at += 1
         return found
@@ -250,8 +231,6 @@ class Stream(Collection):
         for at in range(start, stop):
             self.memory -= blocks[at].memory
             self.length -= blocks[at].live
-        if stop == len(blocks):
-            self._fields = []
         del blocks[start:stop]
 
     def _update_first_id(self) -> None:

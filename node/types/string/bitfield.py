@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from mypy_extensions import mypyc_attr
+
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.cursor import ArgumentCursor
@@ -88,6 +90,7 @@ def bitop(ctx: Session, argv: list[bytes]) -> Reply:
     return length
 
 
+@mypyc_attr(acyclic=True, free_list_len=1)
 class BitFieldOperation:
     """One operation of BITFIELD. ``value`` is None for GET."""
 
@@ -157,8 +160,12 @@ class BitFieldOperation:
 def _parse_type(word: bytes) -> tuple[bool, int]:
     """Return whether a type is signed, and its number of bits."""
     bits = parse_integer(word[1:])
-    signed = word[:1] == b"i"
-    if word[:1] not in (b"i", b"u") or bits is None or not 1 <= bits <= (64 if signed else 63):
+    signed = word.startswith(b"i")
+    if (
+        bits is None
+        or not 1 <= bits <= (64 if signed else 63)
+        or not (signed or word[0] == ord("u"))
+    ):
         raise ReplyError(BAD_TYPE)
     return signed, bits
 

@@ -107,29 +107,6 @@ def _add_dense(value: bytearray, element: bytes) -> bool:
     return True
 
 
-def _find_run(value: bytearray, index: int) -> int:
-    at = before = 16
-    first = 0
-    while at < len(value):
-        code = value[at]
-        width = 1
-        if code & 0x80:
-            span = (code & 3) + 1
-        elif code & 0x40:
-            if at + 1 == len(value):
-                break
-            span = ((code & 0x3F) << 8 | value[at + 1]) + 1
-            width = 2
-        else:
-            span = code + 1
-        if index < first + span:
-            return at | before << 20 | first << 40
-        before = at
-        at += width
-        first += span
-    return -1
-
-
 def _read_registers(value: bytes | bytearray) -> bytearray | None:
     """Return one byte for each register of a HyperLogLog, or None if it is corrupt."""
     registers = bytearray()
@@ -184,7 +161,6 @@ PYTHON_FALLBACKS: Final[tuple[Callable[..., object], ...]] = (
     _combine,
     _locate_element,
     _add_dense,
-    _find_run,
     _read_estimate,
     _merge_registers,
     _count_registers,
@@ -201,9 +177,6 @@ locate_element: Callable[[bytes], int] = _locate_element
 # add_dense(value, element): add an element to a dense HyperLogLog. Return whether its register
 # changed.
 add_dense: Callable[[bytearray, bytes], bool] = _add_dense
-# find_run(value, index): find the run of a sparse HyperLogLog that contains a register. Return
-# `offset | previous_offset << 20 | first_register << 40`, or -1 if there is no such run.
-find_run: Callable[[bytearray, int], int] = _find_run
 # read_estimate(value): return a HyperLogLog's cached cardinality, -1 if the cache is stale, or -2
 # if the header or the size is invalid.
 read_estimate: Callable[[bytes | bytearray], int] = _read_estimate
@@ -221,7 +194,6 @@ if USE_C:
     combine_bits = bits.combine
     locate_element = bits.locate
     add_dense = bits.add_dense
-    find_run = bits.find_run
     read_estimate = bits.read_estimate
     merge_registers = bits.merge_registers
     count_registers = bits.count_registers

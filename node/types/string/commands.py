@@ -28,7 +28,7 @@ from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_STRING
 from sentrio.node.keyspace.key_table import object_memory
 from sentrio.node.protocol.long_double import MAX_TEXT_BYTES, add_long_double
-from sentrio.node.protocol.number import MAX_INTEGER, MIN_INTEGER, parse_integer
+from sentrio.node.protocol.number import fits_integer, parse_integer
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
 from sentrio.node.types.string import lcs
 from sentrio.node.types.string.comparisons import COMPARISON, COMPARISONS, satisfies
@@ -195,12 +195,13 @@ def _set(
     db.changed(name, None, EVENT_STRING, b"set")
     if deadline is not None:
         db.set_deadline(name, deadline)
-        ctx.propagate(b"SET", name, value, b"PXAT", b"%d" % deadline)
+        if ctx.engine.command_log.readers:
+            ctx.propagate([b"SET", name, value, b"PXAT", b"%d" % deadline])
         db.notify(EVENT_GENERIC, b"expire", name)
     elif operand is not None:
-        ctx.propagate(b"SET", name, value, *([b"KEEPTTL"] if flags & KEEPTTL else []))
+        ctx.propagate([b"SET", name, value, *([b"KEEPTTL"] if flags & KEEPTTL else [])])
     elif flags & GET:
-        ctx.propagate(*argv[:3], *[word for word in argv[3:] if word.upper() != b"GET"])
+        ctx.propagate([*argv[:3], *[word for word in argv[3:] if word.upper() != b"GET"]])
     return done
 
 
@@ -280,7 +281,7 @@ def getset(ctx: Session, argv: list[bytes]) -> Reply:
     old = find_string(db, name)
     db.put(name, argv[2])
     db.changed(name, None, EVENT_STRING, b"set")
-    ctx.propagate(b"SET", name, argv[2])
+    ctx.propagate([b"SET", name, argv[2]])
     return old
 
 
@@ -323,7 +324,7 @@ def getdel(ctx: Session, argv: list[bytes]) -> Reply:
     if value is not None:
         db.delete(name)
         db.changed(name, None, EVENT_GENERIC, b"del")
-        ctx.propagate(b"DEL", name)
+        ctx.propagate([b"DEL", name])
     return value
 
 
@@ -350,14 +351,15 @@ def getex(ctx: Session, argv: list[bytes]) -> Reply:
         if flags & (EXAT | PXAT) and deadline <= ctx.now and db.keyspace.expiring:
             db.delete(name)
             db.changed(name, None, EVENT_GENERIC, b"del")
-            ctx.propagate(db.keyspace.expire_command, name)
+            ctx.propagate([db.keyspace.expire_command, name])
             return value
         db.set_deadline(name, deadline)
         db.changed(name, None, EVENT_GENERIC, b"expire")
-        ctx.propagate(b"PEXPIREAT", name, b"%d" % deadline)
+        if ctx.engine.command_log.readers:
+            ctx.propagate([b"PEXPIREAT", name, b"%d" % deadline])
     elif flags & PERSIST and db.persist(name):
         db.changed(name, None, EVENT_GENERIC, b"persist")
-        ctx.propagate(b"PERSIST", name)
+        ctx.propagate([b"PERSIST", name])
     return snapshot(ctx, value)
 
 
@@ -457,7 +459,7 @@ def msetex(ctx: Session, argv: list[bytes]) -> Reply:
     if deadline is None and not flags & KEEPTTL:
         words = [b"MSET", *argv[2:end]]
         db.put_many(words, EVENT_STRING, b"set")
-        ctx.propagate(*words)
+        ctx.propagate(words)
         return 1
     option = [b"KEEPTTL"] if deadline is None else [b"PXAT", b"%d" % deadline]
     for at in range(2, end, 2):
@@ -468,7 +470,7 @@ def msetex(ctx: Session, argv: list[bytes]) -> Reply:
             db.set_deadline(name, deadline)
             db.notify(EVENT_GENERIC, b"expire", name)
         # Propagate SET, because older servers do not know MSETEX.
-        ctx.propagate(b"SET", name, argv[at + 1], *option)
+        ctx.propagate([b"SET", name, argv[at + 1], *option])
     return 1
 
 
@@ -490,7 +492,7 @@ def _add(ctx: Session, name: bytes, increment: int) -> int:
         if old is None:
             raise ReplyError(NOT_AN_INTEGER)
         number = old + increment
-        if number > MAX_INTEGER or number < MIN_INTEGER:
+        if not fits_integer(number):
             raise ReplyError(OVERFLOW)
         db.replace(name, b"%d" % number)
     db.changed(name, None, EVENT_STRING, b"incrby")
@@ -551,7 +553,7 @@ def incrby(ctx: Session, argv: list[bytes]) -> Reply:
 )
 def decrby(ctx: Session, argv: list[bytes]) -> Reply:
     number = integer(argv[2])
-    if number == MIN_INTEGER:
+    if not fits_integer(-number):
         raise ReplyError(b"ERR decrement would overflow")
     return _add(ctx, argv[1], -number)
 
@@ -585,7 +587,7 @@ def incrbyfloat(ctx: Session, argv: list[bytes]) -> Reply:
         db.replace(name, text)
     db.changed(name, None, EVENT_STRING, b"incrbyfloat")
     # Propagate the result, not the increment: another machine may round differently.
-    ctx.propagate(b"SET", name, text, b"KEEPTTL")
+    ctx.propagate([b"SET", name, text, b"KEEPTTL"])
     return text
 
 

@@ -78,7 +78,7 @@ def _delete(ctx: Session, name: bytes) -> Reply:
     db = ctx.db
     db.delete(name)
     db.changed(name, None, EVENT_GENERIC, b"del")
-    ctx.propagate(b"DEL", name)
+    ctx.propagate([b"DEL", name])
     return 1
 
 

@@ -27,12 +27,14 @@ from __future__ import annotations
 import math
 from typing import Final
 
+from mypy_extensions import i64, mypyc_attr
+
 from sentrio.node.types.string.bitwise import (
     count_registers,
-    find_run,
     locate_element,
     merge_registers,
 )
+from sentrio.node.types.string.value import MAX_EMBSTR_BYTES
 
 MAGIC: Final = b"HYLL"
 DENSE: Final = 0
@@ -46,11 +48,11 @@ ALPHA: Final = 0.721347520444481703680  # 1 / (2 ln 2)
 
 MAX_VAL_RUN: Final = 4  # registers in one VAL opcode
 MAX_ZERO_RUN: Final = 64  # registers in one ZERO opcode
-OFFSET_MASK: Final = (1 << 20) - 1  # extracts an offset from the result of find_run
 MAX_SPARSE_VALUE: Final = 32  # larger values force the dense encoding
 
 # An empty HyperLogLog: the header and a single XZERO run.
 EMPTY: Final = MAGIC + bytes((SPARSE,)) + bytes(HEADER_BYTES - 5) + b"\x7f\xff"
+_BYTES: Final = [bytes((byte,)) for byte in range(256)]
 
 
 class CorruptHllError(Exception):
@@ -123,38 +125,55 @@ def locate(element: bytes) -> tuple[int, int]:
     return found >> 6, found & 63
 
 
+@mypyc_attr(acyclic=True, free_list_len=1)
 class HllEditor:
     """Modifies a HyperLogLog, converting it to dense when necessary. ``value`` is the result."""
 
-    __slots__ = ("value", "_limit")
+    __slots__ = ("_sparse", "_dense", "_limit")
 
     def __init__(self, value: bytes | bytearray, sparse_limit: int) -> None:
-        """Copy the string, unless it is dense and can be changed in place.
+        """Only a dense bytearray is changed in place.
 
         ``sparse_limit`` is the largest size of the sparse form, in bytes.
         """
-        in_place = type(value) is bytearray and value[4] == DENSE
-        self.value: bytearray = value if in_place else bytearray(value)  # type: ignore[assignment]
+        # Compiled code reads bytes many times as fast as a bytearray, and the sparse form is short.
+        self._sparse = b""
+        self._dense: bytearray | None = None
         self._limit = sparse_limit
+        if value[4] != DENSE:
+            self._sparse = bytes(value)
+        else:
+            self._dense = value if isinstance(value, bytearray) else bytearray(value)
+
+    @property
+    def value(self) -> bytes | bytearray:
+        if self._dense is not None:
+            return self._dense
+        # OBJECT ENCODING must say raw.
+        return self._sparse if len(self._sparse) > MAX_EMBSTR_BYTES else bytearray(self._sparse)
 
     def update_register(self, index: int, count: int) -> bool:
         """Raise a register to ``count``. Return whether it changed. Raises CorruptHllError."""
-        if self.value[4] == DENSE:
-            return self._raise_dense(index, count)
-        return self._raise_sparse(index, count)
+        if self._dense is None and count <= MAX_SPARSE_VALUE:
+            return self._raise_sparse(index, count)
+        return _raise_dense(self.make_dense(), index, count)
 
     def invalidate_cache(self) -> None:
         """Mark the cached cardinality in the header as stale."""
-        self.value[15] |= 0x80
+        sparse = self._sparse
+        if self._dense is not None:
+            self._dense[15] |= 0x80
+        elif not sparse[15] & 0x80:
+            self._sparse = sparse[:15] + _BYTES[sparse[15] | 0x80] + sparse[16:]
 
-    def make_dense(self) -> None:
-        """Change to the dense form. Raises CorruptHllError."""
-        if self.value[4] == DENSE:
-            return
+    def make_dense(self) -> bytearray:
+        """Change to the dense form, and return it. Raises CorruptHllError."""
+        if self._dense is not None:
+            return self._dense
         registers = bytearray(REGISTERS)
-        merge(registers, self.value)
+        merge(registers, self._sparse)
         dense = bytearray(DENSE_BYTES)
-        dense[:HEADER_BYTES] = self.value[:HEADER_BYTES]
+        dense[:HEADER_BYTES] = self._sparse[:HEADER_BYTES]
         dense[4] = DENSE
         at = HEADER_BYTES
         for index in range(0, REGISTERS, 4):
@@ -171,73 +190,77 @@ class HllEditor:
             dense[at + 1] = word >> 8 & 255
             dense[at + 2] = word >> 16
             at += 3
-        self.value = dense
+        self._dense = dense
+        return dense
 
-    def _raise_dense(self, index: int, count: int) -> bool:
-        value = self.value
-        at = HEADER_BYTES + index * 6 // 8
-        shift = index * 6 & 7
-        # Read the next byte only if needed: the last register ends with the string.
-        word = value[at] | (value[at + 1] << 8 if shift > 2 else 0)
-        if word >> shift & 63 >= count:
-            return False
-        word = word & ~(63 << shift) | count << shift
-        value[at] = word & 255
-        if shift > 2:
-            value[at + 1] = word >> 8
-        return True
-
-    def _raise_sparse(self, index: int, count: int) -> bool:
-        if count > MAX_SPARSE_VALUE:
-            self.make_dense()
-            return self._raise_dense(index, count)
-        value = self.value
-        size = len(value)
-        found = find_run(value, index)
-        if found < 0:
-            raise CorruptHllError
-        at = found & OFFSET_MASK
-        before = found >> 20 & OFFSET_MASK
-        first = found >> 40
-        width, span = _measure_run(value, at)
-        code = value[at]
+    def _raise_sparse(self, index: i64, count: int) -> bool:
+        value = self._sparse
+        size: i64 = len(value)
+        at: i64 = HEADER_BYTES
+        before: i64 = at  # where the previous run is
+        first: i64 = 0  # the first register of the run
+        while True:
+            if at >= size:
+                raise CorruptHllError
+            code: i64 = value[at]
+            width: i64 = 1  # in bytes
+            span: i64 = code + 1  # in registers
+            if code & 0x80:
+                span = (code & 3) + 1
+            elif code & 0x40:
+                if at + 1 == size:
+                    raise CorruptHllError
+                low: i64 = value[at + 1]
+                width = 2
+                span = ((code & 0x3F) << 8 | low) + 1
+            if index < first + span:
+                break
+            before = at
+            at += width
+            first += span
         old = _value_of(code) if code & 0x80 else 0
         if old >= count:
             return False
-        if span == 1:
-            value[at] = _run(count, 1)
-        else:
-            replacement = bytearray()
-            _append(replacement, old, index - first)
-            replacement.append(_run(count, 1))
-            _append(replacement, old, first + span - 1 - index)
-            grown = len(replacement) - width
-            if grown > 0 and size + grown > self._limit:
-                self.make_dense()
-                return self._raise_dense(index, count)
-            value[at : at + width] = replacement
-        self._merge(before)
+        runs = (
+            _encode_run(old, index - first),
+            _encode_run(count, 1),
+            _encode_run(old, first + span - 1 - index),
+        )
+        value = b"%b%b%b%b%b" % (value[:at], runs[0], runs[1], runs[2], value[at + width :])
+        if span > 1 and len(value) > max(len(self._sparse), self._limit):
+            return _raise_dense(self.make_dense(), index, count)
+        self._sparse = _merge_runs(value, before)
         return True
 
-    def _merge(self, at: int) -> None:
-        """Merge adjacent VAL runs of equal value, looking at up to five runs from ``at`` on."""
-        value = self.value
-        for _ in range(5):
-            if at >= len(value):
-                return
-            code = value[at]
-            if not code & 0x80:
-                at += 2 if code & 0x40 else 1
-                continue
-            if at + 1 < len(value):
-                next_code = value[at + 1]
-                length = (code & 3) + (next_code & 3) + 2
-                # Both are VAL opcodes with the same value.
-                if next_code & 0xFC == code & 0xFC and length <= MAX_VAL_RUN:
-                    value[at + 1] = _run(_value_of(code), length)
-                    del value[at]
-                    continue
+
+def _raise_dense(value: bytearray, index: int, count: int) -> bool:
+    at = HEADER_BYTES + index * 6 // 8
+    shift = index * 6 & 7
+    # Read the next byte only if needed: the last register ends with the string.
+    word = value[at] | (value[at + 1] << 8 if shift > 2 else 0)
+    if word >> shift & 63 >= count:
+        return False
+    word = word & ~(63 << shift) | count << shift
+    value[at] = word & 255
+    if shift > 2:
+        value[at + 1] = word >> 8
+    return True
+
+
+def _merge_runs(value: bytes, at: int) -> bytes:
+    """Merge adjacent VAL runs of equal value, looking at up to five runs from ``at`` on."""
+    for _ in range(5):
+        if at + 1 >= len(value):
+            break
+        code, next_code = value[at], value[at + 1]
+        length = (code & 3) + (next_code & 3) + 2
+        if not code & 0x80:
+            at += 2 if code & 0x40 else 1
+        elif next_code & 0xFC == code & 0xFC and length <= MAX_VAL_RUN:  # VAL, with that value
+            value = value[:at] + _encode_run(_value_of(code), length) + value[at + 2 :]
+        else:
             at += 1
+    return value
 
 
 def _value_of(code: int) -> int:
@@ -245,29 +268,12 @@ def _value_of(code: int) -> int:
     return (code >> 2 & 31) + 1
 
 
-def _measure_run(value: bytearray, at: int) -> tuple[int, int]:
-    """Return the size in bytes of the opcode at ``at``, and the number of registers it covers."""
-    code = value[at]
-    if code & 0x80:
-        return 1, (code & 3) + 1
-    if code & 0x40:
-        return 2, ((code & 0x3F) << 8 | value[at + 1]) + 1
-    return 1, code + 1
-
-
-def _run(value: int, length: int) -> int:
-    """Return a VAL opcode."""
-    return 0x80 | value - 1 << 2 | length - 1
-
-
-def _append(target: bytearray, value: int, length: int) -> None:
-    """Append a run of registers, if there are any."""
+def _encode_run(value: int, length: int) -> bytes:
+    """Return the opcode for ``length`` registers that have ``value``, if there are any."""
     if not length:
-        return
+        return b""
     if value:
-        target.append(_run(value, length))
-    elif length > MAX_ZERO_RUN:
-        target.append(0x40 | length - 1 >> 8)
-        target.append(length - 1 & 255)
-    else:
-        target.append(length - 1)
+        return _BYTES[0x80 | value - 1 << 2 | length - 1]
+    if length > MAX_ZERO_RUN:
+        return _BYTES[0x40 | length - 1 >> 8] + _BYTES[length - 1 & 255]
+    return _BYTES[length - 1]

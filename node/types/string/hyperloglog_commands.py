@@ -52,10 +52,11 @@ def _edit(ctx: Session, value: bytes | bytearray | None) -> HllEditor:
 
 
 def _store(db: Database, name: bytes, old: bytes | bytearray | None, editor: HllEditor) -> None:
+    value = editor.value
     if old is None:
-        db.put(name, editor.value)
-    elif editor.value is not old:
-        db.replace(name, editor.value)
+        db.put(name, value)
+    elif value is not old:
+        db.replace(name, value)
 
 
 @GROUP.command(
@@ -77,8 +78,8 @@ def pfadd(ctx: Session, argv: list[bytes]) -> Reply:
     editor = _edit(ctx, _check(value))
     changes = 1 if value is None else 0
     try:
-        for element in argv[2:]:
-            index, count = locate(element)
+        for at in range(2, len(argv)):
+            index, count = locate(argv[at])
             changes += editor.update_register(index, count)
     except CorruptHllError:
         raise ReplyError(CORRUPT) from None

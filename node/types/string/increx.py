@@ -226,11 +226,11 @@ def increx(ctx: Session, argv: list[bytes]) -> Reply:
     if deadline is not None and (not options.keeps_expiry or db.deadline(name) is None):
         db.set_deadline(name, deadline)
         db.notify(EVENT_GENERIC, b"expire", name)
-        ctx.propagate(b"SET", name, text, b"PXAT", b"%d" % deadline)
+        ctx.propagate([b"SET", name, text, b"PXAT", b"%d" % deadline])
     elif options.persist:
         if db.persist(name):
             db.notify(EVENT_GENERIC, b"persist", name)
-        ctx.propagate(b"SET", name, text)
+        ctx.propagate([b"SET", name, text])
     else:
-        ctx.propagate(b"SET", name, text, b"KEEPTTL")
+        ctx.propagate([b"SET", name, text, b"KEEPTTL"])
     return result.reply

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from mypy_extensions import mypyc_attr
+
 from sentrio.node.engine.arguments import (
     NOT_A_FLOAT,
     SYNTAX_ERROR,
@@ -56,10 +58,10 @@ def reply_entries(entries: list[Entry], protocol: int) -> Reply:
     """Return the reply for members with scores: alternating in RESP2, as pairs in RESP3."""
     if protocol == 3:
         return [[member, score] for score, member in entries]
-    parts: list[bytes] = []
+    parts: list[Reply] = []
     for score, member in entries:
         parts.append(member)
-        parts.append(format_double(score))
+        parts.append(score)
     return parts
 
 
@@ -456,6 +458,7 @@ BY_SCORE: Final = 1
 BY_LEX: Final = 2
 
 
+@mypyc_attr(acyclic=True, free_list_len=1)
 class RangeSpec:
     """The range of entries that a command selects.
 
@@ -786,10 +789,10 @@ def zrangestore(ctx: Session, argv: list[bytes]) -> Reply:
     spec = _parse_options(argv, 5, None, None, True)
     can_match = spec.parse_bounds(argv[3], argv[4])
     value = find_typed(ctx.db, argv[2], SortedSet)
-    scores: dict[bytes, float] = {}
-    if value is not None and can_match:
-        scores = value.range_scores(*spec.find_limited_span(value))
-    return store_scores(ctx, argv[1], scores, b"zrangestore")
+    if value is None or not can_match:
+        return store_scores(ctx, argv[1], {}, b"zrangestore")
+    start, stop = spec.find_limited_span(value)
+    return _store(ctx, argv[1], value.copy_range(start, stop), b"zrangestore")
 
 
 def store_scores(ctx: Session, name: bytes, scores: dict[bytes, float], event: bytes) -> int:
@@ -797,13 +800,17 @@ def store_scores(ctx: Session, name: bytes, scores: dict[bytes, float], event: b
 
     Returns the number of members.
     """
+    return _store(ctx, name, SortedSet.from_scores(ctx.db.keyspace.limits, scores), event)
+
+
+def _store(ctx: Session, name: bytes, value: SortedSet, event: bytes) -> int:
     db = ctx.db
-    if scores:
-        db.put(name, SortedSet.from_scores(db.keyspace.limits, scores))
+    if len(value):
+        db.put(name, value)
         db.changed(name, None, EVENT_ZSET, event)
     elif db.delete(name):
         db.changed(name, None, EVENT_GENERIC, b"del")
-    return len(scores)
+    return len(value)
 
 
 def _count(ctx: Session, argv: list[bytes], by: int) -> Reply:

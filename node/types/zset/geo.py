@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import math
-from typing import Any, Final
+from operator import itemgetter
+from typing import Final
+
+from librt.strings import read_f64_le
+from mypy_extensions import mypyc_attr
 
 from sentrio.node.engine.arguments import SYNTAX_ERROR, double, find_typed, integer
 from sentrio.node.engine.command import Group, KeySpec, key
@@ -28,12 +32,17 @@ GROUP: Final = Group("geo")
 UNITS: Final = {b"m": 1.0, b"km": 1000.0, b"ft": 0.3048, b"mi": 1609.34}
 NO_MEMBER: Final = b"ERR could not decode requested zset member"
 
+# Options of GEOADD. NX and XX exclude each other.
+_ADD_OPTIONS: Final = {b"nx": 1, b"xx": 2, b"ch": 4}
+_CONDITIONS: Final = 3
+
 # Flags for the variants of the search commands.
 FOR_STORE: Final = 1  # GEOSEARCHSTORE
 BY_RADIUS: Final = 2  # GEORADIUS and GEORADIUSBYMEMBER
 READ_ONLY: Final = 4  # their _RO variants
 
 GeoMatch = tuple[bytes, float, float]  # member, score, distance in meters
+_get_distance: Final = itemgetter(2)
 
 
 def _unit(word: bytes) -> float:
@@ -79,19 +88,20 @@ def _coordinates(ctx: Session, score: float) -> Reply:
 def geoadd(ctx: Session, argv: list[bytes]) -> Reply:
     """Rewrite the command as ZADD, then execute and propagate that."""
     args = ArgumentCursor(argv, 2)
-    options: set[bytes] = set()
-    while args.peek().lower() in (b"nx", b"xx", b"ch"):
-        options.add(args.take_keyword())
-    if args.remaining() % 3 or not args.remaining() or {b"nx", b"xx"} <= options:
+    flags = args.take_flags(_ADD_OPTIONS)
+    if args.remaining() % 3 or not args.remaining() or flags & _CONDITIONS == _CONDITIONS:
         raise ReplyError(SYNTAX_ERROR)
-    request = [b"zadd", *argv[1 : args.position]]
+    request = argv[: args.position]
+    request[0] = b"zadd"
     while args.remaining():
-        request += (b"%d" % encode(*_take_coordinates(args)), args.take())
+        longitude, latitude = _take_coordinates(args)
+        request.append(b"%d" % encode(longitude, latitude))
+        request.append(args.take())
     keyspace = ctx.engine.keyspace
     before = keyspace.dirty
     reply = zadd(ctx, request)
     if keyspace.dirty != before:
-        ctx.propagate(*request)
+        ctx.propagate(request)
     return reply
 
 
@@ -156,9 +166,13 @@ def geodist(ctx: Session, argv: list[bytes]) -> Reply:
     other = zset.score(argv[3])
     if one is None or other is None:
         return None
-    return format_four_decimals(haversine_distance(*decode(one), *decode(other)) / size)
+    longitude, latitude = decode(one)
+    to_longitude, to_latitude = decode(other)
+    distance = haversine_distance(longitude, latitude, to_longitude, to_latitude)
+    return format_four_decimals(distance / size)
 
 
+@mypyc_attr(acyclic=True, free_list_len=1)
 class GeoSearch:
     """A parsed GEOSEARCH or GEORADIUS query."""
 
@@ -264,7 +278,7 @@ class GeoSearch:
         if polygon is not None:
             self.shape = _polygon_shape(polygon)
         elif center is not None and size is not None:
-            self.shape = Shape(*center, *size)
+            self.shape = Shape(center[0], center[1], size[0], size[1], size[2])
 
     def _read_radius(self, radius_: bytes, unit: bytes) -> tuple[float, float, float]:
         radius = double(radius_, b"ERR need numeric radius")
@@ -295,33 +309,41 @@ class GeoSearch:
 
     def find(self) -> list[GeoMatch]:
         """Return the members in the area."""
-        found: list[GeoMatch] = self._collect(False)
+        found = self._collect()
         # Without ANY, COUNT selects the nearest ones.
         order = self.order or (1 if self.count and not self.any else 0)
         if order:
             found.sort(key=_get_distance, reverse=order < 0)
         return found[: self.count] if self.count else found
 
-    def _collect(self, members_only: bool) -> list[Any]:
-        found: list[Any] = []
+    def _collect(self) -> list[GeoMatch]:
+        """Return the members in the area, in the order in which Redis finds them."""
+        found: list[GeoMatch] = []
         zset = self.zset
         shape = self.shape
         if zset is None or shape is None:
             return found
-        limit = self.count if self.any else 0
         for box in shape.find_boxes():
-            keys, members = zset.find_between(*box.scores())
-            shape.collect(keys, members, found, members_only)
-            if limit and len(found) >= limit:
-                del found[limit:]
-                break
+            low, beyond = box.scores()
+            start, stop = zset.scores.count_below(low), zset.scores.count_below(beyond)
+            scores = zset.scores.packed_scores(start, stop)
+            members: list[bytes] = []
+            for at in range(stop - start):
+                score = read_f64_le(scores, 8 * at)
+                longitude, latitude = decode(score)
+                distance = shape.distance_if_inside(longitude, latitude)
+                if distance < 0.0:
+                    continue
+                if not members:  # only if needed, since each costs a cache miss
+                    members = zset.scores.members(start, stop)
+                found.append((members[at], score, distance))
+                if self.any and len(found) == self.count:
+                    return found
         return found
 
     def describe(self, ctx: Session) -> Reply:
         """Search, and return the reply."""
         if not (self.with_distance or self.with_hash or self.with_coordinates):
-            if not self.order and (self.any or not self.count):
-                return self._collect(True)
             return [member for member, _, _ in self.find()]
         replies: list[Reply] = []
         for member, score, distance in self.find():
@@ -334,10 +356,6 @@ class GeoSearch:
                 reply.append(_coordinates(ctx, score))
             replies.append(reply)
         return replies
-
-
-def _get_distance(found: GeoMatch) -> float:
-    return found[2]
 
 
 def _find_member(zset: SortedSet | None, member: bytes) -> tuple[float, float] | None:

@@ -14,13 +14,9 @@ Angles are in degrees, distances in meters.
 from __future__ import annotations
 
 import math
-from array import array
-from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
-from mypy_extensions import i64
-
-from sentrio.node.system.compilation import USE_C
+from mypy_extensions import i64, mypyc_attr
 
 MAX_LATITUDE: Final = 85.05112878  # of the Mercator projection
 MAX_LONGITUDE: Final = 180.0
@@ -30,11 +26,13 @@ MAX_STEPS: Final = 26
 
 ALPHABET: Final = b"0123456789bcdefghjkmnpqrstuvwxyz"
 
-INT64_LIMIT: Final = 2.0**63  # the smallest number that overflows an int64
+INT64_LIMIT: Final = 9223372036854775808.0  # the smallest number that overflows an int64
 
-_RADIAN: Final = math.pi / 180.0
+_RADIAN: Final = 0.017453292519943295  # pi / 180
+_asin: Final = math.asin  # unlike `sin`, compiled code would look it up for each call
 
 
+@mypyc_attr(acyclic=True, free_list_len=1)
 class Box:
     """A cell of the geohash grid with ``2 ** steps`` columns and rows."""
 
@@ -72,7 +70,7 @@ def _edges(cell: int, steps: int, limit: float) -> tuple[float, float]:
 
 
 def interleave(even: i64, odd: i64) -> i64:
-    """Interleave two numbers into the even and odd bits of the result."""
+    """Interleave two 31-bit numbers into the even and odd bits of the result."""
     return _spread(even) | _spread(odd) << 1
 
 
@@ -81,11 +79,12 @@ def _spread(number: i64) -> i64:
     number = (number | number << 8) & 0x00FF00FF00FF00FF
     number = (number | number << 4) & 0x0F0F0F0F0F0F0F0F
     number = (number | number << 2) & 0x3333333333333333
-    return (number | number << 1) & 0x5555555555555555
+    return (number | number << 1) & 0x1555555555555555
 
 
 def _gather(number: i64) -> i64:
-    number &= 0x5555555555555555
+    # Compiled code keeps constants of more than 62 bits as objects, so bit 62 is copied apart.
+    number = number & 0x1555555555555555 | (number >> 62 & 1) << 62
     number = (number | number >> 1) & 0x3333333333333333
     number = (number | number >> 2) & 0x0F0F0F0F0F0F0F0F
     number = (number | number >> 4) & 0x00FF00FF00FF00FF
@@ -168,40 +167,20 @@ def haversine_distance(
     second = to_latitude * _RADIAN
     other = math.sin((second - first) / 2)
     root = other * other + math.cos(first) * math.cos(second) * half * half
-    return 2.0 * EARTH_RADIUS_METERS * math.asin(math.sqrt(root))
+    return 2.0 * EARTH_RADIUS_METERS * _asin(math.sqrt(root))
 
 
-def _find_near(
-    keys: bytes,
-    members: list[bytes],
-    longitude: float,
-    latitude: float,
-    radius: float,
-    found: list[Any],
-    members_only: bool,
-) -> None:
-    for score, member in zip(array("d", keys), members, strict=True):
-        distance = haversine_distance(longitude, latitude, *decode(score))
-        if distance <= radius:
-            found.append(member if members_only else (member, score, distance))
-
-
-# The inner loop of Shape.collect for a circle, given its center and radius. In C if available.
-find_near: Callable[..., None] = _find_near
-
-if USE_C:
-    from sentrio.node.native import bits
-
-    find_near = bits.find_near
-
-
+@mypyc_attr(acyclic=True, free_list_len=1)
 class Shape:
     """A search area around a center: a circle, or a rectangle if ``radius`` is negative.
 
     For a polygon, ``polygon`` holds the vertices, and the rectangle is its bounding box.
     """
 
-    __slots__ = ("longitude", "latitude", "radius", "width", "height", "polygon")
+    __slots__ = (
+        *("longitude", "latitude", "radius", "width", "height", "polygon"),
+        *("_max_northward", "_max_eastward"),
+    )
 
     def __init__(
         self,
@@ -218,9 +197,21 @@ class Shape:
         self.width = width
         self.height = height
         self.polygon = polygon
+        # A box around a circle rules out most positions. Its margin exceeds all rounding errors.
+        self._max_northward = self._max_eastward = 360.0
+        angle = radius / EARTH_RADIUS_METERS * 1.000001 + 1e-12
+        if radius >= 0.0:
+            self._max_northward = angle / _RADIAN
+            if abs(latitude) + self._max_northward < 90.0:  # or else it includes a pole
+                sine = min(math.sin(angle) / math.cos(latitude * _RADIAN), 1.0)
+                self._max_eastward = _asin(sine) / _RADIAN * 1.000001
 
     def distance_if_inside(self, longitude: float, latitude: float) -> float:
         """Return the distance of a position from the center, or -1 if it is outside the shape."""
+        if abs(latitude - self.latitude) > self._max_northward:
+            return -1.0
+        if self._max_eastward < abs(longitude - self.longitude) < 360.0 - self._max_eastward:
+            return -1.0
         if self.polygon is not None:
             if not _is_inside(self.polygon, longitude, latitude):
                 return -1.0
@@ -232,23 +223,6 @@ class Shape:
         distance = haversine_distance(self.longitude, self.latitude, longitude, latitude)
         return -1.0 if distance > self.radius >= 0.0 else distance
 
-    def collect(
-        self, keys: bytes, members: list[bytes], found: list[Any], members_only: bool
-    ) -> None:
-        """Append the members that lie inside the shape to ``found``.
-
-        ``keys`` holds the scores of ``members`` as packed doubles. Each result is a tuple (member,
-        score, distance from the center), or just the member with ``members_only``.
-        """
-        if self.radius >= 0.0:
-            center = self.longitude, self.latitude
-            find_near(keys, members, *center, self.radius, found, members_only)
-            return
-        for score, member in zip(array("d", keys), members, strict=True):
-            distance = self.distance_if_inside(*decode(score))
-            if distance >= 0.0:
-                found.append(member if members_only else (member, score, distance))
-
     def find_boxes(self) -> list[Box]:
         """Return the boxes that cover the area, in the order in which Redis searches them."""
         west, south, east, north = self._bounding_box()
@@ -257,11 +231,12 @@ class Shape:
             search_radius = math.sqrt((self.width / 2) ** 2 + (self.height / 2) ** 2)
         steps = _estimate_steps(search_radius, self.latitude)
         center = find_box(self.longitude, self.latitude, steps)
+        north_east, south_west = center.move(1, 1), center.move(-1, -1)
         if steps > 1 and (
-            center.move(0, 1).latitudes()[1] < north
-            or center.move(0, -1).latitudes()[0] > south
-            or center.move(1, 0).longitudes()[1] < east
-            or center.move(-1, 0).longitudes()[0] > west
+            north_east.latitudes()[1] < north
+            or south_west.latitudes()[0] > south
+            or north_east.longitudes()[1] < east
+            or south_west.longitudes()[0] > west
         ):
             # The center is near the edge of its box, so the neighbors do not cover the area.
             steps -= 1
@@ -280,7 +255,7 @@ class Shape:
                 continue
             box = center.move(eastward, northward)
             last = found[-1]
-            if len(found) > 1 and (box.column, box.row) == (last.column, last.row):
+            if len(found) > 1 and box.column == last.column and box.row == last.row:
                 continue  # in a very coarse grid, neighbors coincide
             found.append(box)
         return found
@@ -295,14 +270,12 @@ class Shape:
         # A circle of latitude is shortest where it is nearest to a pole.
         farthest = self.latitude - north if self.latitude < 0 else self.latitude + north
         east = width / EARTH_RADIUS_METERS / math.cos(farthest * _RADIAN) / _RADIAN
-        return (
-            *(self.longitude - east, self.latitude - north),
-            *(self.longitude + east, self.latitude + north),
-        )
+        longitude, latitude = self.longitude, self.latitude
+        return longitude - east, latitude - north, longitude + east, latitude + north
 
 
 # North, south, east, west, then the diagonals.
-_NEIGHBORS: Final = ((0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1))
+_NEIGHBORS: Final = [(0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)]
 
 
 def _estimate_steps(search_radius: float, latitude: float) -> int:

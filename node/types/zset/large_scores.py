@@ -19,15 +19,6 @@ if TYPE_CHECKING:
 BASE_BYTES: Final = 32 + ranking.EMPTY_BYTES + score_map.EMPTY_BYTES
 """The memory of an empty container: this object, its ranking and its map."""
 
-# ZADD's hot methods, looked up once: a lookup by name would add about 50% to each call.
-_get: Final = type(make_score_map()).get
-_put: Final = type(make_ranking()).put
-
-
-def zip_scores(members: list[bytes], packed_scores: bytes) -> dict[bytes, float]:
-    """Return scores by member, without a tuple for each pair."""
-    return dict(zip(members, array("d", packed_scores), strict=True))
-
 
 class LargeScores:
     """Members with scores. ``map`` finds scores by member, and ``ranking`` keeps the order."""
@@ -74,19 +65,20 @@ class LargeScores:
         return score
 
     def get(self, member: bytes) -> float | None:
-        return _get(self.map, member)
+        return self.map.get(member)
 
     def items(self) -> Iterator[tuple[bytes, float]]:
         return ((member, score) for score, member in iterate_entries(self.ranking))
 
     def as_dict(self) -> dict[bytes, float]:
-        return zip_scores(self.members(0, len(self)), self.packed_scores(0, len(self)))
+        scores = array("d", self.packed_scores(0, len(self)))
+        return dict(zip(self.members(0, len(self)), scores, strict=True))
 
     # Changes.
 
     def put(self, score: float, member: bytes) -> int:
         """Set a member's score. Return UNCHANGED, UPDATED, or, for a new member, `allocated`."""
-        allocated = _put(self.ranking, self.map, score, member)
+        allocated = self.ranking.put(self.map, score, member)
         return allocated if allocated <= UPDATED else BASE_BYTES + allocated
 
     def take(self, score: float, member: bytes) -> None:

@@ -164,12 +164,16 @@ class SetOperation:
     def intersect(self) -> dict[bytes, float]:
         """Return the members that all sources share, with their aggregated scores."""
         sources = sorted(self.sources, key=len)
-        scores = sources[0].as_dict()
-        for source in sources[1:]:
-            scores = self._intersect_with(scores, source)
+        if len(sources) == 1:
+            return sources[0].as_dict()
+        scores = self._intersect_with(sources[0].items(), sources[1])
+        for source in sources[2:]:
+            scores = self._intersect_with(scores.items(), source)
         return scores
 
-    def _intersect_with(self, scores: dict[bytes, float], source: Operand) -> dict[bytes, float]:
+    def _intersect_with(
+        self, items: Iterable[tuple[bytes, float]], source: Operand
+    ) -> dict[bytes, float]:
         aggregate = self.aggregate
         weight = source.weight
         value = source.value
@@ -178,7 +182,7 @@ class SetOperation:
         )
         members = source.members
         common: dict[bytes, float] = {}
-        for member, score in scores.items():
+        for member, score in items:
             if others is None:
                 if member not in members:
                     continue

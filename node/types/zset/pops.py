@@ -86,7 +86,7 @@ def _pop_first(ctx: Session, names: list[bytes], highest: bool, count: int) -> R
         value = find_typed_for_write(ctx.db, name, SortedSet)
         if value is not None:
             entries = _take(ctx, name, value, count, highest)
-            ctx.propagate(b"ZPOPMAX" if highest else b"ZPOPMIN", name, b"%d" % len(entries))
+            ctx.propagate([b"ZPOPMAX" if highest else b"ZPOPMIN", name, b"%d" % len(entries)])
             return [name, [[member, score] for score, member in entries]]
     return None
 
@@ -133,7 +133,7 @@ def _pop_or_wait(ctx: Session, argv: list[bytes], highest: bool) -> Reply:
         value = find_typed_for_write(ctx.db, name, SortedSet)
         if value is not None:
             score, member = _take(ctx, name, value, 1, highest)[0]
-            ctx.propagate(b"ZPOPMAX" if highest else b"ZPOPMIN", name)
+            ctx.propagate([b"ZPOPMAX" if highest else b"ZPOPMIN", name])
             return [name, member, score]
     return ctx.engine.blocking.wait_for_keys(ctx, argv, names, SortedSet, timeout, NULL_ARRAY)
 

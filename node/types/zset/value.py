@@ -15,7 +15,7 @@ from mypy_extensions import i64, mypyc_attr
 from sentrio.node.structures.collection import Limits, Packable
 from sentrio.node.structures.sampling import random_name, random_names, sample_names
 from sentrio.node.structures.table import scan_buckets, scan_keys
-from sentrio.node.types.zset.large_scores import LargeScores, zip_scores
+from sentrio.node.types.zset.large_scores import LargeScores
 from sentrio.node.types.zset.lex_range import LexBound, LexRange
 from sentrio.node.types.zset.ranking import FULL, UPDATED, Entry, iterate_entries
 from sentrio.node.types.zset.small_scores import EMPTY_BYTES, make_scores
@@ -26,11 +26,11 @@ if TYPE_CHECKING:
 BASE_BYTES: Final = 80 + EMPTY_BYTES
 """The memory of an empty sorted set: this object and its container."""
 
+COPY_CHUNK_ENTRIES: Final = 256
+"""So many members stay in the processor's cache while they are copied."""
+
 ADDED: Final = 2
 """What `SortedSet.add` returns for a new member."""
-
-# Looked up once: a lookup by name would cost as much as the call itself.
-_put: Final = type(make_scores()).put
 
 
 def _build_scores(scores: dict[bytes, float]) -> Scores | LargeScores:
@@ -114,13 +114,10 @@ class SortedSet(Packable):
             elif score == 0.0:
                 # A listpack stores whole numbers as integers, so -0 loses its sign there.
                 score = 0.0
-        if isinstance(scores, LargeScores):
-            allocated = scores.put(score, member)
-        else:
-            allocated = _put(scores, score, member)
-            if allocated == FULL:
-                scores = self.scores = LargeScores(scores.as_dict())
-                allocated = scores.put(score, member)
+        allocated = scores.put(score, member)
+        if allocated == FULL:
+            self.scores = LargeScores(scores.as_dict())
+            allocated = self.scores.put(score, member)
         if allocated <= UPDATED:
             return allocated
         self.memory = BASE_BYTES + allocated
@@ -260,13 +257,13 @@ class SortedSet(Packable):
             members.reverse()
         return members
 
-    def range_scores(self, start: int, stop: int) -> dict[bytes, float]:
-        """Return the scores of the entries that `range` returns, by member."""
-        start = max(start, 0)
-        stop = min(stop, len(self.scores))
-        if start >= stop:
-            return {}
-        return zip_scores(self.scores.members(start, stop), self.scores.packed_scores(start, stop))
+    def copy_range(self, start: int, stop: int) -> SortedSet:
+        """Return a new sorted set with the entries that `range` returns."""
+        other = SortedSet(self.limits, expected=stop - start)
+        for at in range(start, stop, COPY_CHUNK_ENTRIES):
+            for score, member in self.range(at, min(at + COPY_CHUNK_ENTRIES, stop)):
+                other.add(member, score)
+        return other
 
     def encode_members(self, start: int, stop: int, reverse: bool = False) -> bytes | None:
         """Return the result of `range_members` as a RESP array, or None if that is no faster."""
@@ -275,12 +272,6 @@ class SortedSet(Packable):
             return None
         stop = min(stop, len(scores))
         return scores.encode(min(max(start, 0), stop), stop, reverse)
-
-    def find_between(self, low: float, beyond: float) -> tuple[bytes, list[bytes]]:
-        """Return the scores in [`low`, `beyond`) as ascending packed doubles, and their members."""
-        scores = self.scores
-        start, stop = scores.count_below(low), scores.count_below(beyond)
-        return scores.packed_scores(start, stop), scores.members(start, stop)
 
     def items(self) -> Iterable[tuple[bytes, float]]:
         """Return all pairs (member, score) in no particular order."""
