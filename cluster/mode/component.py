@@ -21,7 +21,6 @@ from sentrio.cluster.machine.state import (
     ClusterNode,
     State,
     random_name,
-    slot_bits,
 )
 from sentrio.cluster.mode.bus import Bus
 from sentrio.cluster.mode.config_file import (
@@ -36,7 +35,7 @@ from sentrio.cluster.mode.routing import Redirector
 from sentrio.cluster.mode.saving import Saver
 from sentrio.cluster.mode.shard_log import ShardLog
 from sentrio.cluster.mode.slot_contents import SlotContents
-from sentrio.cluster.mode.slot_keys import HiddenSlots, SlotIndex
+from sentrio.cluster.mode.slot_keys import ForeignSlots, HiddenSlots, SlotIndex
 from sentrio.cluster.mode.transactions.component import ShardTransactions
 from sentrio.node.client.address import Address
 from sentrio.node.config import ConfigFileError
@@ -108,8 +107,6 @@ class ClusterMode(Component, ClusterDriver):
         self._pubsub = node.pubsub
         self._invalidations = node.tracking.invalidations
         self.hidden_slots = HiddenSlots()
-        for db in self.engine.keyspace.databases:
-            index_keys(db, SlotIndex(self.hidden_slots, self._select_foreign))
         self.contents = SlotContents(self.engine)
         # Offset from the monotonic clock to Unix milliseconds, unaffected by wall clock jumps.
         self._epoch_ms = int(self._clock.wall() * 1000) - self._clock.monotonic_ns() // 1_000_000
@@ -124,6 +121,8 @@ class ClusterMode(Component, ClusterDriver):
         )
         self._config.pin_path("cluster-config-file")
         state = self._load()
+        for db in self.engine.keyspace.databases:
+            index_keys(db, SlotIndex(self.hidden_slots, ForeignSlots(state).select))
         self.redirector = Redirector(self.engine, state)
         self.bus = Bus(server.tls.to_nodes, server.tls.admit_node, self._log, self.now, self.settle)
         self.migration = SlotMigration(server, self, node.child, node.migration)
@@ -516,21 +515,6 @@ class ClusterMode(Component, ClusterDriver):
                 self._pubsub.end_shard_channel(channel)
         self._invalidations.note_lost_slots()
         self.redirector.redirect_waiting()
-
-    def _select_foreign(self, slots: int) -> int:
-        """Filter a slot mask to the slots that another shard owns and this node is not importing.
-
-        Redis also hides the keys of such slots, since 8.4.
-        """
-        myself = self.machine.myself
-        rest = slots & ~slot_bits((myself.master or myself).slots)
-        for slot in self.state.importing if rest else ():
-            rest &= ~(1 << slot)
-        owned = 0
-        for node in self.state.nodes.values() if rest else ():
-            if node.slot_count:
-                owned |= slot_bits(node.slots)
-        return rest & owned
 
 
 def _identity(node: ClusterNode) -> tuple[object, ...]:

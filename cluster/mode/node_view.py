@@ -16,9 +16,6 @@ if TYPE_CHECKING:
 class NodeView:
     """Implements :class:`sentrio.node.engine.cluster_view.ClusterView`."""
 
-    # The C function itself, because scripts call it for each key.
-    find_slot = staticmethod(key_slot)
-
     def __init__(self, cluster: ClusterMode, messages: HeldMessages) -> None:
         self._messages = messages
         self._cluster = cluster
@@ -27,6 +24,9 @@ class NodeView:
     @property
     def node_id(self) -> str:
         return self._state.myself.name
+
+    def find_slot(self, key: bytes, /) -> int:
+        return key_slot(key)
 
     def owns_slot(self, slot: int) -> bool:
         return self._state.owners[slot] is self._state.myself
@@ -44,8 +44,8 @@ class NodeView:
         return find_internal_address(self._state, session, host, port)
 
     def publish(self, argv: list[bytes]) -> None:
-        sharded = argv[0].lower() == b"spublish"
-        self._messages.publish(argv[1], argv[2], sharded)
+        if len(self._state.nodes) > 1:
+            self._messages.publish(argv[1], argv[2], argv[0].lower() == b"spublish")
 
     def count_links(self) -> int:
         # As Redis counts them: one link in each direction to each other node.

@@ -21,6 +21,7 @@ from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.proxies import note_refusal
 from sentrio.node.engine.reply_marks import ACCESS_READ
 from sentrio.node.engine.session import Session
+from sentrio.node.engine.transaction import QueuedCommand
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.protocol.number import parse_integer
@@ -96,30 +97,65 @@ class Redirector:
         asking = session.asking
         if asking and _ends_asking(session, command.name):
             session.asking = False
-        kind = self._kinds.get(command, -1)
-        if kind < 0:
-            kind = self._kinds[command] = find_kind(command)
+        kind = self._find_kind(command)
         if kind == NO_KEYS:
             if self.state.awaits_replicas and command.flags & (READONLY | WRITE):
                 return None if session.from_master else DOWN
             return None
-        if kind == FIRST or kind >= EACH:
-            state = self.state
-            slot = key_slot(argv[1]) if kind == FIRST else _common_slot(argv, kind - EACH + 1)
-            if slot >= 0 and state.up:
-                owner = state.owners[slot]
-                if owner is state.myself:
-                    if not state.migrating or slot not in state.migrating:
-                        return None
-                elif owner is not None and kind == FIRST and slot in state.importing:
-                    if asking or command.name == b"restore-asking":
-                        return None
+        if kind == TRANSACTION:
+            return (
+                None if session.from_master else self._route_transaction(session, command, asking)
+            )
+        state = self.state
+        slot = self._find_common_slot(kind, command, argv)
+        if self._is_settled_here(slot):
+            return None
+        if (
+            kind == FIRST
+            and slot in state.importing
+            and (asking or command.name == b"restore-asking")
+        ):
+            owner = state.owners[slot]
+            if state.up and owner is not None and owner is not state.myself:
+                return None
         if session.from_master:
             return None
-        if kind == TRANSACTION:
-            return self._route_transaction(session, command, asking)
         flags = self._engine.table.find_flags(command, argv)
         return self._route(session, kind, flags, [(command, argv)], asking)
+
+    def _find_common_slot(self, kind: int, command: Command, argv: list[bytes]) -> int:
+        """Return the slot of all keys of a request, or -1 if they have several or there is none."""
+        if kind == FIRST:
+            return key_slot(argv[1])
+        if kind >= EACH:
+            return _common_slot(argv, 1, kind - EACH + 1)
+        keys = self._keys_of(command, argv)
+        return _common_slot(keys, 0, 1) if keys else -1
+
+    def _is_settled_here(self, slot: int) -> bool:
+        """Return whether this node serves a slot without conditions, as for most requests."""
+        state = self.state
+        if slot < 0 or not state.up or state.owners[slot] is not state.myself:
+            return False
+        return not state.migrating or slot not in state.migrating
+
+    def _find_queue_slot(self, queue: list[QueuedCommand]) -> int:
+        """Like :meth:`_find_common_slot`, for a transaction."""
+        slot = -1
+        for queued in queue:
+            kind = self._find_kind(queued.command)
+            if kind != NO_KEYS:
+                found = self._find_common_slot(kind, queued.command, queued.argv)
+                if found < 0 or (slot >= 0 and found != slot):
+                    return -1
+                slot = found
+        return slot
+
+    def _find_kind(self, command: Command) -> int:
+        kind = self._kinds.get(command)
+        if kind is None:
+            kind = self._kinds[command] = find_kind(command)
+        return kind
 
     def _route_transaction(self, session: Session, command: Command, asking: bool) -> Reply:
         """Route an EXEC. If this node cannot serve all queued commands, discard the transaction."""
@@ -127,6 +163,8 @@ class Redirector:
         if transaction is None or transaction.has_failed:
             return None
         transaction.is_asking = asking
+        if self._is_settled_here(self._find_queue_slot(transaction.queue)):
+            return None
         requests = [(queued.command, queued.argv) for queued in transaction.queue]
         flags = command.flags | transaction.flags
         refusal = self._route(session, TRANSACTION, flags, requests, asking)
@@ -255,9 +293,7 @@ class Redirector:
         return current if index is None or not 0 <= index < len(databases) else databases[index]
 
     def _keys_of(self, command: Command, argv: list[bytes]) -> list[bytes]:
-        kind = self._kinds.get(command, -1)
-        if kind < 0:
-            kind = self._kinds[command] = find_kind(command)
+        kind = self._find_kind(command)
         if kind == NO_KEYS:
             return []
         if kind == FIRST:
@@ -344,12 +380,14 @@ def _ends_asking(session: Session, name: bytes) -> bool:
 SERVE_HERE: Final = Error(b"")
 
 
-def _common_slot(argv: list[bytes], step: int) -> int:
-    """Return the slot that every ``step``-th argument is in, or -1 if they are in several."""
-    slot = key_slot(argv[1])
-    for at in range(1 + step, len(argv), step):
-        if key_slot(argv[at]) != slot:
+def _common_slot(words: list[bytes], start: int, step: int) -> int:
+    """Return the slot that every ``step``-th word is in, or -1 if they are in several."""
+    slot = key_slot(words[start])
+    at = start + step
+    while at < len(words):
+        if key_slot(words[at]) != slot:
             return -1
+        at += step
     return slot
 
 
@@ -364,7 +402,7 @@ def find_kind(command: Command) -> int:
     if command.name == b"move":  # may have to wait although its only key can be served here
         return SPECIFIED
     spec = command.spec
-    keys = [keys for keys in spec.keys if "not_key" not in keys.flags]
+    keys = [keys for keys in spec.keys if keys.is_key]
     if spec.key_finder is None and not keys:
         return NO_KEYS
     if len(keys) == 1 and not command.flags & MOVABLEKEYS:

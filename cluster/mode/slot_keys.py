@@ -11,6 +11,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine.slots import key_slot
+from sentrio.cluster.machine.state import State, slot_bits
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_index import KeyIndex
 from sentrio.node.keyspace.key_table import entry_memory
@@ -60,6 +61,40 @@ class HiddenSlots:
 
     def __contains__(self, slot: int) -> bool:
         return self._flags[slot] != 0
+
+
+class ForeignSlots:
+    """The slots that another shard owns, and that this node is not importing.
+
+    Redis also hides the keys of such slots, since 8.4.
+    """
+
+    __slots__ = ("_state", "_own", "_within_own")
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        # The last slots of which all were this shard's, and its bitmap then. Each SCAN asks, and
+        # arithmetic on 16,384 bits would take longer than the scan.
+        self._within_own = 0
+        self._own = b""
+
+    def select(self, slots: int) -> int:
+        """Filter a bit mask of slots."""
+        state = self._state
+        own = (state.myself.master or state.myself).slots
+        if own == self._own and slots == self._within_own:
+            return 0
+        rest = slots & ~slot_bits(own)
+        if not rest:
+            self._within_own, self._own = slots, own
+            return 0
+        for slot in state.importing:
+            rest &= ~(1 << slot)
+        owned = 0
+        for node in state.nodes.values():
+            if node.slot_count:
+                owned |= slot_bits(node.slots)
+        return rest & owned
 
 
 def _select_none(slots: int) -> int:

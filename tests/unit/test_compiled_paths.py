@@ -18,8 +18,6 @@ from tests.installation import ROOT
 from tests.wire import Error
 
 REPETITIONS = 4
-# In cluster mode, these still reach the state machine of the bus, or a check of their patterns.
-INTERPRETED_IN_CLUSTER = ("PUBLISH", "SCAN", "SORT")
 
 
 def list_compiled_modules() -> set[str]:
@@ -67,8 +65,6 @@ def test_requests_run_in_compiled_modules(directives: tuple[str, ...], tmp_path:
             client("SCRIPT", "LOAD", script)
         client("FUNCTION", "LOAD", LIBRARY)
         for row in ROWS:
-            if "--cluster-enabled" in directives and row.name.startswith(INTERPRETED_IN_CLUSTER):
-                continue
             calls.clear()
             for _ in range(REPETITIONS):
                 for request in row.draw(draw):

@@ -580,7 +580,7 @@ class ClusterCommands(ClusterFamily):
         keyspace = self.engine.keyspace
         keyspace.flush(keyspace.databases)
         keyspace.report_erased()
-        ctx.propagate(b"FLUSHALL")
+        ctx.propagate([b"FLUSHALL"])
 
     # Epochs, the file.
 

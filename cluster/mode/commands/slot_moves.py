@@ -239,7 +239,7 @@ class SlotMoveCommands(ClusterFamily):
             migration.requests.answer(source, combine_ranges(ranges), Error(text))
             raise ReplyError(text) from None
         ctx.out.append(OK.wire)
-        ctx.propagate(*argv)
+        ctx.propagate(argv)
         migration.admit(ctx, move)
         return NO_REPLY
 
@@ -250,11 +250,11 @@ class SlotMoveCommands(ClusterFamily):
         if word == b"ESTABLISH":
             name, source, ranges = _read_request(argv)
             moves.observe(name, ranges, source, cluster.now())
-            ctx.propagate(*argv)
+            ctx.propagate(argv)
         elif word == b"FINISH" and len(argv) == FINISH_LENGTH:
             words = [argument.decode("latin-1") for argument in argv]
             moves.observe_end(words[6], words[4].lower(), words[8], cluster.now())
-            ctx.propagate(*argv)
+            ctx.propagate(argv)
         return OK
 
 

@@ -55,7 +55,7 @@ def may_use_other_keys(text: bytes, table: CommandTable) -> bool:
 
 def _begins_with_key(command: Command) -> bool:
     for keys in command.spec.keys[:1]:
-        return keys.index == 1 and keys.keynum is None and "not_key" not in keys.flags
+        return keys.index == 1 and keys.keynum is None and keys.is_key
     return False
 
 
