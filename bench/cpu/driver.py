@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import os
 import select
 import socket
 import time
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final, NoReturn
 
 from bench.cpu.catalogue import Request
@@ -17,6 +19,7 @@ from sentrio.testing import ServerProcess
 
 PIPELINE: Final = 32
 TIMEOUT_SECONDS: Final = 120.0
+MAX_TICK_SECONDS: Final = 0.01
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +44,11 @@ def make_batches(groups: Iterable[Sequence[Request]], size: int = PIPELINE) -> l
 
 def read_processor_seconds(server: ServerProcess) -> float:
     """Return the time that all threads of a server have run, to the nanosecond. Needs Linux."""
+    # The clock of a running process lags by up to a tick of the scheduler, so wait until it sleeps.
+    status = Path(f"/proc/{server.pid}/status")
+    deadline = time.monotonic() + MAX_TICK_SECONDS
+    while b"State:\tR" in status.read_bytes() and time.monotonic() < deadline:
+        os.sched_yield()
     return time.clock_gettime((~server.pid << 3) | 2)  # what clock_getcpuclockid(3) computes
 
 
