@@ -57,7 +57,7 @@ class Guards:
         # Both lists are replaced, never changed: a guard may remove itself while they are iterated.
         self.ordered: list[Guard] = []
         self._staged: list[tuple[int, Guard]] = []  # the same guards, with their stages
-        self._last_stage = -1
+        self._last_stage = -1  # scripts ask for later ones with each call, and usually find none
         # Called before all others, and only for PROTECTED commands such as DEBUG.
         self.protective: list[Guard] = []
 

@@ -66,7 +66,6 @@ class Eviction(Component):
         self._engine = server.engine  # compiled code finds `engine` only by its name
         self._config = server.config
         self._candidates = CandidatePool(server.engine.keyspace, "noeviction")
-        self._evicts = False  # the policy is not noeviction
         self._misses = 0
         self._guarding = False  # the guard is installed
         self.limit = 0
@@ -98,7 +97,6 @@ class Eviction(Component):
         policy = config.text("maxmemory-policy")
         if policy != self._candidates.policy:
             self._candidates = CandidatePool(keyspace, policy)
-        self._evicts = policy != "noeviction"
         self._candidates.samples = min(config.integer("maxmemory-samples"), MAX_SAMPLES)
         keyspace.evict_command = b"UNLINK" if config.boolean("lazyfree-lazy-eviction") else b"DEL"
         keyspace.use_policy(policy)
@@ -208,7 +206,8 @@ class Eviction(Component):
         keyspace = self._engine.keyspace
         if keyspace.expiry_inhibitors and self._is_suspended():
             return WITHIN_LIMIT
-        result = self._evict(excess) if self._evicts else NOTHING_EVICTABLE
+        may_evict = self._candidates.policy != "noeviction"
+        result = self._evict(excess) if may_evict else NOTHING_EVICTABLE
         if result == WITHIN_LIMIT:
             self._end_excess()
         elif not self.exceeded_since:

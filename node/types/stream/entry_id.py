@@ -14,11 +14,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from sentrio.node.protocol.number import (
-    is_integer,
-    parse_integer,
-    to_integer,
-)
+from sentrio.node.protocol.number import parse_integer
 
 MAX_UINT64: Final = (1 << 64) - 1
 """The maximum timestamp and the maximum sequence number."""
@@ -63,9 +59,6 @@ def parse_id(text: bytes, default_sequence: int) -> int | None:
     """
     if len(text) > MAX_ID_BYTES:
         return None
-    time, hyphen, sequence = text.partition(b"-")
-    if is_integer(time) and is_integer(sequence) and sequence[0] != 45:  # not negative
-        return join_id(to_integer(time), to_integer(sequence))
     time, hyphen, sequence = text.partition(b"\0")[0].partition(b"-")
     upper = parse_id_part(time)
     if upper is None:

@@ -26,7 +26,8 @@ MAX_STEPS: Final = 26
 
 ALPHABET: Final = b"0123456789bcdefghjkmnpqrstuvwxyz"
 
-INT64_LIMIT: Final = 9223372036854775808.0  # the smallest number that overflows an int64
+# These are literals, so that compiled code need not look them up.
+INT64_LIMIT: Final = 9223372036854775808.0  # 2**63, the smallest number that overflows an int64
 
 _RADIAN: Final = 0.017453292519943295  # pi / 180
 _asin: Final = math.asin  # unlike `sin`, compiled code would look it up for each call
