@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from functools import partial
-from itertools import product
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -228,7 +227,8 @@ class BlockingRouter:
     def wait_for_replicas(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Wait until replicas of all masters have the client's writes (WAIT, WAITAOF).
 
-        Nodes track writes per connection, so the client gets dedicated connections from now on. Its
+        Our nodes wait for all writes so far, so any private connection can ask them. Redis and
+        Valkey track writes per connection, so the client gets dedicated ones from now on. Its
         earlier writes used shared connections, which must not block. The router polls those until
         all their writes are replicated, including the writes of other clients.
         """
@@ -239,12 +239,22 @@ class BlockingRouter:
             self._guard.forward(client, command, argv, NO_SLOT)
         else:
             wait = self._guard.block(client, command, argv, 0, 0 if len(argv) == 3 else [0, 0])
-            slots, transactions = [slot for slot, _ in masters], self._cross_slot.coordination.pool
-            poll = _ReplicaPoll(self._dispatcher, client, wait, slots, transactions)
+            questions: list[tuple[Pool, int]] = []
+            for slot, master in masters:
+                pools = [self._borrow(client)] if master.is_sentrio else self._list_used(client)
+                questions += [(pool, slot) for pool in pools]
+            poll = _ReplicaPoll(self._dispatcher, client, wait, questions)
             wait.on_end = poll.cancel
-            client.dedicated = True
+            client.dedicated |= not all(master.is_sentrio for _, master in masters)
             self._start(poll.run)
         return NO_REPLY
+
+    def _list_used(self, client: Client) -> list[Pool]:
+        """Return the connections that may have carried the client's writes."""
+        pools = [pool for pool in (client.own_pool, client.blocking_pool) if pool is not None]
+        if not client.dedicated or client.own_pool is None:
+            pools.append(self._dispatcher.find_pool(client.identity))
+        return pools
 
     # Keys in several slots.
 
@@ -306,26 +316,18 @@ class _BlockedTask(ABC):
 
 
 class _ReplicaPoll(_BlockedTask):
-    """Polls the masters until enough replicas have acknowledged all writes."""
+    """Polls the masters until enough replicas have acknowledged all writes.
+
+    Each of ``questions`` is a pool, and a slot of the master to ask through it.
+    """
 
     def __init__(
-        self,
-        dispatcher: Dispatcher,
-        client: Client,
-        wait: Wait,
-        slots: list[int],
-        transactions: Pool,
+        self, dispatcher: Dispatcher, client: Client, wait: Wait, questions: list[tuple[Pool, int]]
     ) -> None:
         super().__init__(dispatcher, client, wait)
-        self._slots = slots
+        self._questions = questions
         since_ns = dispatcher.engine.ended_ns - RECENT_WRITE_NS
         self._wrote = {target: ns for target, ns in client.wrote.items() if ns > since_ns}
-        # The connections that may have carried its writes.
-        self._pools = [pool for pool in (client.own_pool, client.blocking_pool) if pool is not None]
-        if not client.dedicated or client.own_pool is None:
-            self._pools.append(dispatcher.find_pool(client.identity))
-        if client.has_transacted:
-            self._pools.append(transactions)
 
     async def _ask(self, pool: Pool, slot: int, seconds: float, replies: list[bytes]) -> None:
         """Append a node's encoded reply, unless it has failed. Never blocks a shared link."""
@@ -349,26 +351,27 @@ class _ReplicaPoll(_BlockedTask):
         """Poll until every master reports enough replicas, or the timeout expires."""
         argv = self._wait.argv
         deadline = trio.current_time() + (int(argv[-1]) / 1000 or 1e9)
+        counts = [0] * (len(argv) - 2)
         while True:
             replies: list[bytes] = []
             left = deadline - trio.current_time()
             with trio.move_on_after(max(left, 0) + GRACE_MS / 1000):
                 async with trio.open_nursery() as nursery:
-                    for pool, slot in product(self._pools, self._slots):
+                    for pool, slot in self._questions:
                         nursery.start_soon(self._ask, pool, slot, left, replies)
-            if len(replies) < len(self._pools) * len(self._slots):
+            if len(replies) < len(self._questions):
                 # A master that does not answer counts as having no up-to-date replicas.
                 replies.append(encode(self._wait.timeout_reply, 2))
             errors = [reply for reply in replies if reply[0] == ERROR]
             if errors:
                 self._finish(errors[0])
                 return
-            reply = merge_logical_and(replies)
-            numbers = [reply] if len(argv) == 3 else read_items(reply)
-            enough = all(
-                read_number(found) >= int(word)
-                for found, word in zip(numbers, argv[1:-1], strict=True)
-            )
+            least = merge_logical_and(replies)
+            found = map(read_number, [least] if len(argv) == 3 else read_items(least))
+            # A later round also waits for later writes, so it may count fewer replicas.
+            counts = [max(pair) for pair in zip(counts, found, strict=True)]
+            enough = all(count >= int(word) for count, word in zip(counts, argv[1:-1], strict=True))
+            reply = encode(counts[0] if len(argv) == 3 else counts, 2)
             # A new connection or a new master knows nothing of these writes, and would confirm.
             is_lost = any(target.broken_ns >= ns for target, ns in self._wrote.items())
             if is_lost and any(map(int, argv[1:-1])):

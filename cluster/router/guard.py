@@ -126,7 +126,6 @@ class Client(Sender):
     - ``refreshed_for``: the request for which the topology was last refreshed.
     - ``looked_up``: the EVALSHA for which a node was last asked for the script's text.
     - ``transactions``: how many of its unanswered requests are transactions over several slots.
-    - ``has_transacted``: such a transaction of it has been committed.
     - ``ordered_slot``: with ``router-order full``, the slot of its last request, or negative.
     - ``last_message``: its ``total`` of requests when the last PUBLISH had been sent.
     - ``window``: the maximum number of its requests in flight.
@@ -155,7 +154,6 @@ class Client(Sender):
         "refreshed_for",
         "looked_up",
         "transactions",
-        "has_transacted",
         "ordered_slot",
         "last_message",
         "window",
@@ -185,7 +183,6 @@ class Client(Sender):
         self.refreshed_for: list[bytes] = []
         self.looked_up: list[bytes] = []
         self.transactions = 0
-        self.has_transacted = False
         self.ordered_slot = NO_SLOT
         self.last_message = 0
         self.window = INITIAL_WINDOW

@@ -133,7 +133,6 @@ def test_requests_for_all_masters_follow_a_failover(
 
 
 def test_replicas_have_the_writes_after_wait(cluster: Cluster, router: RouterProcess) -> None:
-    """The first time, the writes have taken shared connections, and later the client's own."""
     replica = find_replica(cluster, cluster.owner_of(key_slot(b"a")))
     with Client(router) as client, Client(replica) as reader:
         assert reader("READONLY") == OK
@@ -142,6 +141,23 @@ def test_replicas_have_the_writes_after_wait(cluster: Cluster, router: RouterPro
             assert client("WAIT", 1, 0) == 1
             assert reader("GET", "a") == value
         assert client("WAIT", 2, 50) == 1
+
+
+def test_wait_counts_replicas_while_other_clients_keep_writing() -> None:
+    """Left alone, a replica acknowledges once a second, and is then behind again at once."""
+    with (
+        make_cluster([OURS] * 2) as cluster,
+        RouterProcess(cluster.form(1, {1: 0}).nodes) as router,
+        Client(cluster[0]) as other,
+    ):
+        cluster[1].wait_until_synchronized()
+        for _ in range(20):
+            with Client(router) as client:
+                assert client("SET", "a", 1) == OK
+                client.send("WAIT", 2, int(scale_timeout(0.1) * 1000))
+                while not client.has_input():
+                    other("INCR", "b")
+                assert client.read() == 1
 
 
 def test_writes_wait_while_a_proxy_answers_for_a_dead_node() -> None:

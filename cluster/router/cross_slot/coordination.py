@@ -409,7 +409,6 @@ class Job:
         elif message.delivery == COMMITTING:
             request = dispatcher.make(message.argv, message.slot, False)
             request.receiver = delivery
-            self._client.has_transacted = True
             self._writes.append(request)
             dispatcher.send(coordination.pool, request)
         elif message.delivery == YIELD:
