@@ -297,8 +297,9 @@ class Ownership:
         The claim has the claimant's config epoch. ``is_new``: it is the first one with that epoch.
 
         If this node, or its master, loses its last slot by that, this node becomes a replica of the
-        claimant. (Without ``cluster-allow-replica-migration``, only if the claimant claims no other
-        slots.) Otherwise a master deletes the keys of the slots that it has lost.
+        shard's new master, or else of the claimant. (Without ``cluster-allow-replica-migration``,
+        only if the claimant claims no other slots.) Otherwise a master deletes the keys of the
+        slots that it has lost.
         """
         machine = self._machine
         state = self._state
@@ -417,9 +418,11 @@ class Ownership:
         machine = self._machine
         myself = self._state.myself
         settings = machine.settings
-        moves = taken and mine is not None and mine.slot_count == 0
-        if moves and (settings.allow_replica_migration or claimed == taken):
-            if self._follow(claimant):
+        if taken and mine is not None and mine.slot_count == 0:
+            new_master = self._find_successor(mine)
+            if new_master is None and (settings.allow_replica_migration or claimed == taken):
+                new_master = claimant
+            if new_master is not None and self._follow(new_master):
                 return
         if dirty_slots:
             machine.driver.delete_keys(dirty_slots)
@@ -434,6 +437,17 @@ class Ownership:
                 f"{master.master.name} ({master.master.human_name})",
             )
             machine.replicate(master.master, machine.now)
+
+    def _find_successor(self, master: ClusterNode) -> ClusterNode | None:
+        """Return the node that has replaced a master without slots in its shard, or None.
+
+        It need not be the one that took the last slot: slots may have moved between shards shortly
+        before the failover, or since.
+        """
+        for node in self._state.nodes.values():
+            if node.slot_count and node.shard == master.shard and node is not self._state.myself:
+                return node
+        return None
 
     def resolve_epoch_collision(self, sender: ClusterNode, slots: bytes) -> None:
         """Resolve a collision: another master has the same config epoch.

@@ -188,6 +188,29 @@ def test_a_replica_follows_the_master_that_has_won_all_slots_of_its_own() -> Non
     assert stage.actions == ["follow x"]
 
 
+@pytest.mark.parametrize("may_migrate", [True, False])
+@pytest.mark.parametrize("is_master", [True, False])
+def test_it_follows_the_successor_if_the_last_slot_went_to_another_shard(
+    is_master: bool, may_migrate: bool
+) -> None:
+    """The move took place just before the failover, and this node learns of it afterwards."""
+    stage = Stage("abm", x="m") if is_master else Stage("abc", m="c", x="c")
+    stage.settings.allow_replica_migration = may_migrate
+    kept = stage.slots("m" if is_master else "c") & ~(1 << LAST)
+    stage.hear("x", flags=MASTER, master="", config_epoch=5, slots=slot_bitmap(kept))
+    claim(stage, "a", own(stage, "a") | 1 << LAST, 4)
+    assert stage.actions == ["follow x"]
+
+
+def test_it_follows_a_successor_that_has_gained_slots_since() -> None:
+    stage = Stage("abm", x="m")
+    stage.settings.allow_replica_migration = False
+    stage.hear(
+        "x", flags=MASTER, master="", config_epoch=5, slots=slot_bitmap(stage.slots("m") | 1)
+    )
+    assert stage.actions == ["follow x"]
+
+
 def test_a_replica_stays_with_a_master_that_has_lost_some_slots() -> None:
     stage = Stage("abc", m="a")
     claim(stage, "b", own(stage, "b") | 1, 4)
