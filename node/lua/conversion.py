@@ -32,10 +32,9 @@ Function = Callable[[list[Any]], Value]
 
 # Kinds of functions, a set of bits.
 PLAIN: Final = 0
-TEXTUAL: Final = 1  # the arguments are text: numbers are converted, all else is None
-RAISING: Final = 2  # a table with the field `err` is raised as an error
-SILENT: Final = 4  # instead of nil, there is no result
-REGISTERING: Final = 8  # functions and tables are arguments, too, instead of None
+RAISING: Final = 1  # a table with the field `err` is raised as an error
+SILENT: Final = 2  # instead of nil, there is no result
+REGISTERING: Final = 4  # functions and tables are arguments, too, instead of None
 
 # How a script has failed: the error's text, whether it has been counted already, and where: the
 # source's name and the line, or None and 0.
@@ -56,6 +55,23 @@ _OK: Final[Value] = {b"ok": b"OK"}
 def make_error(text: bytes) -> Value:
     """Return an error table that is marked as already counted in INFO errorstats."""
     return {b"err": text, b"ignore_error_stats_update": True}
+
+
+def make_request(arguments: list[Any]) -> bool:
+    """Turn the numbers among the arguments of ``redis.call`` into text, as Redis 7.2 does.
+
+    Return False if an argument is neither a number nor a string.
+
+    >>> arguments = [b"ZADD", b"key", 0.1, 1e17]
+    >>> make_request(arguments), arguments
+    (True, [b'ZADD', b'key', b'0.1', b'100000000000000000'])
+    """
+    for at, argument in enumerate(arguments):
+        if type(argument) is float:
+            arguments[at] = format_double(argument) if argument else b"0"  # also for -0
+        elif type(argument) is not bytes:
+            return False
+    return True
 
 
 def make_value(reply: Reply, protocol: int) -> Value:

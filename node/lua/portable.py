@@ -15,7 +15,6 @@ from sentrio.node.lua.conversion import (
     RAISING,
     REGISTERING,
     SILENT,
-    TEXTUAL,
     Failure,
     Function,
     Value,
@@ -118,14 +117,10 @@ class PortableMachine:
 
     def _from_lua_argument(self, value: Any, kind: int, depth: int) -> object:
         """Return an argument of a function as :data:`.interpreter.Function` gets it."""
-        if isinstance(value, bytes):
+        if isinstance(value, (bytes, bool)):
             return value
-        if isinstance(value, (int, float)) and not isinstance(value, bool):
-            return b"%.17g" % value if kind & TEXTUAL else float(value)
-        if kind & TEXTUAL:
-            return None
-        if isinstance(value, bool):
-            return value
+        if isinstance(value, (int, float)):
+            return float(value)
         if not kind & REGISTERING:
             return None
         type_ = lua51.lua_type(value)

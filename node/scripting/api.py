@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from sentrio.node.engine.command import Command
-from sentrio.node.lua.conversion import PLAIN, RAISING, SILENT, TEXTUAL, Function, Value
+from sentrio.node.lua.conversion import PLAIN, RAISING, SILENT, Function, Value
 from sentrio.node.scripting.runner import TO_ALL, TO_FILE, TO_REPLICAS, Runner
 from sentrio.node.system.version import REDIS_VERSION
 
@@ -53,8 +53,8 @@ class Api:
         """
         runner = self._runner
         own: dict[bytes, tuple[Function, int]] = {
-            b"call": (runner.call, TEXTUAL | RAISING),
-            b"pcall": (runner.call, TEXTUAL),
+            b"call": (runner.call, RAISING),
+            b"pcall": (runner.call, PLAIN),
             b"error_reply": (self.error_reply, PLAIN),
             b"status_reply": (self.status_reply, PLAIN),
             b"sha1hex": (self.sha1hex, RAISING),

@@ -123,7 +123,7 @@ class Functions(Component):
 
     def _synchronize(self) -> None:
         """Recompile the libraries if loading a file or a full resync has replaced their texts."""
-        texts = self.engine.keyspace.libraries
+        texts = self._runner.engine.keyspace.libraries
         if texts is self._compiled:
             return
         self._forget_all()
@@ -386,7 +386,7 @@ class Functions(Component):
     def _call(self, ctx: Session, argv: list[bytes], read_only: bool) -> Reply:
         self._runner.announce(ctx, argv)
         self._synchronize()
-        script = self.functions.get(argv[1].lower())
+        script = self.functions.get(argv[1]) or self.functions.get(argv[1].lower())
         if script is None:
             raise ReplyError(NO_FUNCTION)
         count = script_key_count(argv, b"ERR Bad number of keys provided")

@@ -24,7 +24,14 @@ from sentrio.node.engine.guards import STAGE_DISK, STAGE_REPLICA, STAGE_ROUTE
 from sentrio.node.engine.meter import MAX_HEADER_BYTES, OVERSIZED, estimate_size
 from sentrio.node.engine.proxies import EXECUTED
 from sentrio.node.engine.session import GATE_READS, GATE_RESTRICTED, GATE_SUBSCRIBED, Session
-from sentrio.node.lua.conversion import Failure, Value, make_error, make_reply, make_value
+from sentrio.node.lua.conversion import (
+    Failure,
+    Value,
+    make_error,
+    make_reply,
+    make_request,
+    make_value,
+)
 from sentrio.node.protocol.resp import Error, Reply, Status
 from sentrio.node.scripting.flags import (
     ALLOW_CROSS_SLOT,
@@ -99,7 +106,7 @@ _PLAIN: Final = _make_check(None)
 class Script:
     """A script or function that can run."""
 
-    __slots__ = ("interpreter", "number", "name", "flags", "is_function", "check")
+    __slots__ = ("interpreter", "machine", "number", "name", "flags", "is_function", "check")
 
     def __init__(
         self,
@@ -110,6 +117,7 @@ class Script:
         is_function: bool = False,
     ) -> None:
         self.interpreter = interpreter
+        self.machine = interpreter.machine  # compiled code would look it up by name
         self.number = number  # by which the interpreter knows it
         self.name = name  # the name in errors: a script's SHA1, or a function's name
         self.flags = flags  # None: a script that declares nothing, and is checked less
@@ -219,7 +227,7 @@ class Runner:
         client.caller = caller
         client.gate = caller.gate & (GATE_READS | GATE_RESTRICTED)
         script = run.script
-        machine = script.interpreter.machine
+        machine = script.machine
         began = engine.ended_ns
         self._pause_ns = machine.pause_at = began + FIRST_SLICE_NS
         machine.limit = self.memory_limit
@@ -267,7 +275,7 @@ class Runner:
         if run is None:
             return b"ERR FUNCTION LOAD timeout"
         engine = self.engine
-        machine = run.script.interpreter.machine
+        machine = run.script.machine
         if not run.stop:
             engine.suspension.pause()
             engine.ended_ns = engine.clock.monotonic_ns()
@@ -305,13 +313,13 @@ class Runner:
     # Commands that scripts call.
 
     def find_command(self, argv: list[Any]) -> Command | Value:
-        """Return the command that a script calls, or the error for the script."""
+        """Return the command that a script calls, or the script's error. Converts ``argv``."""
         if self.run is None:
             return {b"err": b"ERR redis.call/pcall can only be called inside a script invocation"}
-        if not argv or any(word is None for word in argv):
-            if argv:
-                return {b"err": b"ERR Lua redis lib command arguments must be strings or integers"}
+        if not argv:
             return {b"err": b"ERR Please specify at least one argument for this redis lib call"}
+        if not make_request(argv):
+            return {b"err": b"ERR Lua redis lib command arguments must be strings or integers"}
         table = self.engine.table
         command: Command | Error | None = table.lookup.get(argv[0])
         if type(command) is not Command or command.subcommands is not None:
@@ -481,7 +489,7 @@ class Runner:
         run = self.run
         assert run is not None
         run.stop = text
-        run.script.interpreter.machine.pause_at = 0
+        run.script.machine.pause_at = 0
 
 
 def explain_failure(script: Script, failure: Failure) -> bytes:

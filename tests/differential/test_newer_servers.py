@@ -254,3 +254,12 @@ def test_any_changes_of_streams_are_replicated(
             assert describe_streams(below) == describe_streams(above)
 
         run()
+
+
+def test_scripts_pass_numbers_as_the_same_text(node: ServerProcess, newest: ServerProcess) -> None:
+    """Redis 7.0 still printed 17 digits, and an exponent for large integers."""
+    numbers = "0.1 -3.99 -0 1e15 1e17 2^62 1e21 1e-7 1766843689.123 -1/0"
+    with Client(node) as ours, Client(newest) as theirs:
+        for number in numbers.split():
+            request = ("EVAL", f"return redis.call('ECHO', {number})", 0)
+            assert ours(*request) == theirs(*request)

@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from sentrio.node.lua.conversion import (
+    PLAIN,
     RAISING,
     REGISTERING,
     SILENT,
-    TEXTUAL,
     CompileError,
     Value,
     make_error,
@@ -50,8 +50,8 @@ def calls() -> Calls:
 @pytest.fixture
 def interpreter(implementation: Implementation, calls: Calls) -> Interpreter:
     functions = {
-        b"call": (calls.call, TEXTUAL | RAISING),
-        b"pcall": (calls.call, TEXTUAL),
+        b"call": (calls.call, RAISING),
+        b"pcall": (calls.call, PLAIN),
         b"note": (calls.note, REGISTERING),
         b"tell": (calls.note, SILENT),
         b"register_function": (calls.note, SILENT),
@@ -111,9 +111,9 @@ def test_replies(interpreter: Interpreter, text: str, wire: bytes | None) -> Non
 
 
 def test_arguments(interpreter: Interpreter, calls: Calls) -> None:
-    run(interpreter, "redis.call('a', 1, 0.1, 1e20, true) redis.note('a', 1, true, nil, {x={1}})")
+    run(interpreter, "redis.call('a', 1, 0.1, true, {}) redis.note('a', 1, true, nil, {x={1}})")
     assert calls.arguments == [
-        [b"a", b"1", b"0.10000000000000001", b"1e+20", None],
+        [b"a", 1.0, 0.1, True, None],
         [b"a", 1.0, True, None, {b"x": {1.0: 1.0}}],
     ]
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from sentrio.node.lua.conversion import RAISING, TEXTUAL, Function, Value
+from sentrio.node.lua.conversion import RAISING, Function, Value
 from sentrio.node.lua.interpreter import NEVER, Interpreter
 from tests.implementations import Implementation
 
@@ -34,7 +34,7 @@ class Stage:
         self.notes: list[Any] = []
         self.problem: bytes | None = None  # the error that ends the script
         functions: dict[bytes, tuple[Function, int]] = {
-            b"call": (reply, TEXTUAL | RAISING),
+            b"call": (reply, RAISING),
             b"note": (self.notes.append, 0),
             b"stop": (self.stop, 0),
         }

@@ -115,7 +115,7 @@ class ScriptRunner(Runner):
 
         def work(_: bytes) -> None:
             script, argv = run.script, run.argv
-            machine = script.interpreter.machine
+            machine = script.machine
             machine.limit = self.memory_limit
             try:
                 keys, arguments = argv[3 : 3 + count], argv[3 + count :]
@@ -141,7 +141,7 @@ class ScriptRunner(Runner):
         assert run is not None
         if not run.stop:
             pause_at = self.engine.clock.monotonic_ns() + TIME_SLICE_NS
-            run.script.interpreter.machine.pause_at = pause_at
+            run.script.machine.pause_at = pause_at
         self._worker.parent = greenlet.getcurrent()
         call: Call | None = self._worker.switch(reply)
         return call

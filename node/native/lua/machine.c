@@ -1,7 +1,6 @@
 #include "lua/machine.h"
 
 #include "base/clock.h"
-#include "base/number.h"
 #include "base/pyutil.h"
 
 /* Lua instructions between two checks of the clock: about 50 microseconds. */
@@ -28,14 +27,13 @@
 #define MACHINE_NO_MEMORY "not enough memory"
 
 /* Kinds of functions, as in conversion.py. */
-#define MACHINE_TEXTUAL 1
-#define MACHINE_RAISING 2
-#define MACHINE_SILENT 4
-#define MACHINE_REGISTERING 8
+#define MACHINE_RAISING 1
+#define MACHINE_SILENT 2
+#define MACHINE_REGISTERING 4
 
-/* Names in Lua's registry. */
+/* Keys in Lua's registry. */
 #define MACHINE_API_KEY "sentrio.api"
-#define MACHINE_RUNNER_KEY "sentrio.runner"
+#define MACHINE_RUNNER_KEY (-7) /* faster than a name. luaL_ref() uses no negative numbers. */
 
 typedef struct {
     PyObject_HEAD
@@ -176,35 +174,20 @@ machine_to_dict(lua_State *L, int table, int depth)
     return fields;
 }
 
-/* Convert an argument for a Python function: a string to bytes, a number to a float. Textual
-   functions get numbers as bytes, and None for all other types. Registering functions get a Lua
-   function as its number in the registry, and a table as a dict. */
+/* Convert an argument for a Python function: a string to bytes, a number to a float. Registering
+   functions get a Lua function as its number in the registry, and a table as a dict. */
 static PyObject *
 machine_to_argument(lua_State *L, int index, int kind, int depth)
 {
     size_t length;
     const char *text;
-    double number;
     int type = lua_type(L, index);
     if (type == LUA_TSTRING) {
         text = lua_tolstring(L, index, &length);
         return PyBytes_FromStringAndSize(text, (Py_ssize_t)length);
     }
-    if (type == LUA_TNUMBER) {
-        number = lua_tonumber(L, index);
-        if (!(kind & MACHINE_TEXTUAL))
-            return PyFloat_FromDouble(number);
-        unsigned char digits[NUMBER_MAX_DOUBLE_BYTES];
-        size_t size;
-        int64_t whole;
-        if (fabs(number) < 1e15 && number_is_integer(number, &whole))
-            size = number_write_int(digits, whole) - digits;
-        else
-            size = snprintf((char *)digits, sizeof digits, "%.17g", number);
-        return PyBytes_FromStringAndSize((char *)digits, size);
-    }
-    if (kind & MACHINE_TEXTUAL)
-        return Py_NewRef(Py_None);
+    if (type == LUA_TNUMBER)
+        return PyFloat_FromDouble(lua_tonumber(L, index));
     if (type == LUA_TBOOLEAN)
         return PyBool_FromLong(lua_toboolean(L, index));
     if (!(kind & MACHINE_REGISTERING))
@@ -584,7 +567,7 @@ machine_run(Machine *self, PyObject *const *args, Py_ssize_t nargs)
     self->resp3 = 0;
     machine_current = self;
     lua_sethook(L, machine_hook, LUA_MASKCOUNT, MACHINE_HOOK_INSTRUCTIONS);
-    lua_getfield(L, LUA_REGISTRYINDEX, MACHINE_RUNNER_KEY);
+    lua_rawgeti(L, LUA_REGISTRYINDEX, MACHINE_RUNNER_KEY);
     lua_pushlightuserdata(L, self);
     int status = lua_pcall(L, 1, 0, 0);
     self->running = 0;
@@ -642,7 +625,7 @@ machine_prepare(lua_State *L)
 {
     lua_settop(L, 2);
     lua_pushcclosure(L, machine_run_protected, 2);
-    lua_setfield(L, LUA_REGISTRYINDEX, MACHINE_RUNNER_KEY);
+    lua_rawseti(L, LUA_REGISTRYINDEX, MACHINE_RUNNER_KEY);
     return 0;
 }
 

@@ -73,7 +73,7 @@ ATOMS: Final = (
     *("struct.pack('>I2', 258)", "cmsgpack.unpack(cmsgpack.pack({1, 'b'}))", "string.rep('ab', 3)"),
     *("select('#', redis.call('ping'))", "redis.call('time')[3]", "redis.call('eval', '1', 0)"),
     *(
-        "redis.call('set', 's2', 1/3) and redis.call('get', 's2')",
+        "redis.call('set', 's2', 1/8) and redis.call('get', 's2')",
         "redis.acl_check_cmd('get', 'a')",
     ),
 )
