@@ -265,9 +265,13 @@ class PlainTable:
         return entry.key, entry.deadline, entry.clock
 
     def clocks(self, slot: int, count: int) -> bytes:
-        rows = self.rows(slot, count)[1]
-        rows += self.rows(0, count - len(rows))[1]
-        return b"".join([clock.to_bytes(4, "little") for _, _, _, clock in rows[:count]])
+        found: list[int] = []
+        while len(found) < count:
+            slot = slot if slot < self.size else 0
+            entries = list(self._entries.buckets[slot].values())[:256]
+            found += [slot << 32 | at << 24 | entry.clock for at, entry in enumerate(entries)]
+            slot += 1
+        return b"".join([number.to_bytes(8, "little") for number in found[:count]])
 
     def random_key(self, random: Random) -> bytes:
         return self._entries.random_key(random)

@@ -188,6 +188,11 @@ class Keyspace:
         return index is not None and index.has_hidden_keys
 
     @property
+    def has_protected_keys(self) -> bool:
+        """Whether :meth:`Database.is_protected` may be true for any key."""
+        return self.is_pinned is not None or self.has_hidden_keys
+
+    @property
     def blocking_keys(self) -> int:
         """The number of keys, in all databases, that clients are blocked on."""
         return sum([len(db.blocking_keys) for db in self.databases])

@@ -220,7 +220,8 @@ class KeyTable:
     def clocks(self, slot: int, count: int, /) -> bytes:
         """Return the access clocks of the next ``count`` keys, in the order of :meth:`keys`.
 
-        Each is a little-endian 32-bit number. The first slot follows the last.
+        Each is a little-endian 64-bit number: the slot (32 bits), the key's index among those of
+        its slot (8 bits), and the clock (24 bits). The first slot follows the last.
         """
 
     def random_key(self, random: Random, /) -> bytes:

@@ -293,7 +293,8 @@ def test_lfu_keeps_what_is_used_often(server: LocalServer, policy: str) -> None:
     limit_to_what_is_used(server, client)
     press(client, 500, "EX", "1000")
     assert left_of(db, b"often") > 480
-    assert left_of(db, b"rare") < 1300
+    # The new keys are used even less. The hash seed decides how many of those are evicted instead.
+    assert left_of(db, b"rare") < 1400
 
 
 def test_lfu_forgets(server: LocalServer) -> None:

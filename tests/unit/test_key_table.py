@@ -61,9 +61,12 @@ def compare(tables: list[KeyTable], draw: random.Random) -> None:
             scanned += found
         assert sorted(scanned) == sorted(row[0] for row in rows)
         slot, skipped = table.keys(0, draw.randrange(size + 1))
-        clocks = [row[3] for row in rows[len(skipped) :] + rows[: len(skipped)]]
+        clocks = [(row[0], row[3]) for row in rows[len(skipped) :] + rows[: len(skipped)]]
         for count in (0, size // 2, size):
-            assert table.clocks(slot, count) == struct.pack(f"<{count}I", *clocks[:count])
+            assert clocks[:count] == [
+                (table.keys(number >> 32, 1)[1][number >> 24 & 255], number & 0xFFFFFF)
+                for number in struct.unpack(f"<{count}Q", table.clocks(slot, count))
+            ]
         if size:
             assert table.random_key(draw) in table
         entries = [table.get_entry(row[0]) for row in rows]

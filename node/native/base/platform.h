@@ -29,11 +29,13 @@
 #endif
 
 /* Takes an address, and 1 if it will be written to. GCC removes all calls of a function that only
-   prefetches, unless it has a side effect such as this asm (findings/gcc-prefetch.sh). */
-#define PREFETCH(...)                    \
-    __extension__({                      \
-        __builtin_prefetch(__VA_ARGS__); \
-        __asm__ volatile("");            \
+   prefetches, unless it has a side effect such as this asm (findings/gcc-prefetch.sh). NULL is
+   replaced: the TLB holds no unmapped page, so each such prefetch would walk the page tables. */
+#define PREFETCH(address, ...)                                          \
+    __extension__({                                                     \
+        const void *wanted_ = (address);                                \
+        __builtin_prefetch(wanted_ ? wanted_ : Py_None, ##__VA_ARGS__); \
+        __asm__ volatile("");                                           \
     })
 
 #define UNLIKELY(condition) __builtin_expect(!!(condition), 0)

@@ -80,7 +80,7 @@ scan_prefetch_range(const KeyTable *self, size_t start, size_t count)
         if (entry != NULL && (Py_ssize_t)(at - start) < 0)
             entry = entry->next;
         PREFETCH(entry);
-        PREFETCH((void *)((uintptr_t)entry + offsetof(Entry, data) + 16));
+        PREFETCH(entry == NULL ? NULL : entry->data + 16);
     }
 }
 
@@ -143,16 +143,20 @@ scan_clocks(KeyTable *self, PyObject *args)
         return NULL;
     if (index < 0 || count < 0 || count > self->count)
         return PyErr_Format(PyExc_IndexError, "no such keys");
-    PyObject *clocks = PyBytes_FromStringAndSize(NULL, count * sizeof(uint32_t));
+    PyObject *clocks = PyBytes_FromStringAndSize(NULL, count * sizeof(uint64_t));
     if (clocks == NULL)
         return NULL;
     unsigned char *to = py_bytes_data(clocks);
     for (; count > 0; index++) {
         if (index >= self->size)
             index = 0;
-        for (Entry *entry = self->slots[index]; entry && count; entry = entry->next) {
-            to = number_write_uint(to, entry->clock, sizeof entry->clock, 0);
-            count--;
+        if (index % SCAN_PREFETCH_SLOTS == 0)
+            scan_prefetch_range(self, index + 2 * SCAN_PREFETCH_SLOTS, SCAN_PREFETCH_SLOTS);
+        Entry *entry = self->slots[index];
+        for (uint64_t depth = 0; entry && count && depth <= UINT8_MAX; depth++, count--) {
+            uint64_t clock = entry->clock & ENTRY_CLOCK_MASK;
+            to = number_write_uint(to, (uint64_t)index << 32 | depth << 24 | clock, 8, 0);
+            entry = entry->next;
         }
     }
     return clocks;

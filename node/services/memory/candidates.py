@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from librt.strings import read_i32_le
+from librt.strings import read_i64_le
 from librt.vecs import vec
 from mypy_extensions import i64, mypyc_attr
 
@@ -27,7 +27,7 @@ MAX_SAMPLE_AGE_MS: Final = 100  # After that, keys that have arrived since may b
 MAX_SAMPLES: Final = 1000
 
 
-@mypyc_attr(acyclic=True)
+@mypyc_attr(acyclic=True, free_list_len=1)
 class Candidate:
     """A key that may be evicted. ``time`` is its deadline under volatile-ttl, or else its clock."""
 
@@ -40,33 +40,33 @@ class Candidate:
 
 
 class Sample:
-    """Keeps the ``size`` candidates with the highest scores."""
+    """Keeps the ``size`` keys with the highest scores, without copying any.
 
-    __slots__ = ("_candidates", "_best", "_scores")
+    A key is known by its database's index, and by its *position*: one of ``KeyTable.clocks``, or
+    under a volatile policy, that for ``KeyTable.expiring_key``.
+    """
+
+    __slots__ = ("_scores", "indexes", "positions")
 
     def __init__(self, size: int) -> None:
-        self._candidates: list[Candidate] = []
-        # Indices of candidates and their scores, in ascending order of these. Unused places, which
-        # have the index -1, are first.
-        self._best = vec[i64]([-1] * size)
+        # All are in ascending order of the scores. Unused places, with the index -1, are first.
         self._scores = vec[i64]([MIN_INTEGER] * size)
+        self.indexes = vec[i64]([-1] * size)
+        self.positions = vec[i64]([0] * size)
 
     def accepts(self, score: i64) -> bool:
         return score > self._scores[0]
 
-    def add(self, score: i64, candidate: Candidate) -> None:
-        """Replace the worst candidate with one that :meth:`accepts` allows."""
-        best, scores = self._best, self._scores
-        at: i64 = 1
-        while at < len(scores) and scores[at] < score:
-            best[at - 1], scores[at - 1] = best[at], scores[at]
+    def add(self, score: i64, index: i64, position: i64) -> None:
+        """Replace the worst key with one that :meth:`accepts` allows."""
+        scores, indexes, positions = self._scores, self.indexes, self.positions
+        at: i64 = 0
+        while at + 1 < len(scores) and scores[at + 1] < score:
+            scores[at] = scores[at + 1]
+            indexes[at] = indexes[at + 1]
+            positions[at] = positions[at + 1]
             at += 1
-        best[at - 1], scores[at - 1] = len(self._candidates), score
-        self._candidates.append(candidate)
-
-    def list_best(self) -> list[Candidate]:
-        """Return the candidates that are left, with the best last."""
-        return [self._candidates[index] for index in self._best if index >= 0]
+        scores[at], indexes[at], positions[at] = score, index, position
 
 
 class CandidatePool:
@@ -156,7 +156,11 @@ class CandidatePool:
                 self._sample_volatile(db, count, sample)
             else:
                 self._sample_all(db, count, sample)
-        self._pool = sample.list_best()
+        self._pool = [
+            self._find(self._keyspace.databases[sample.indexes[at]], sample.positions[at])
+            for at in range(len(sample.indexes))
+            if sample.indexes[at] >= 0
+        ]
         self._sampled_ms = self._keyspace.now
 
     def _count(self, db: Database) -> int:
@@ -164,26 +168,31 @@ class CandidatePool:
         return db.volatile if self._is_volatile else db.count
 
     def _sample_all(self, db: Database, count: int, sample: Sample) -> None:
-        """Add about ``count`` keys, which follow those of the last sample."""
-        while count > 0:
-            slot = self._next_slots[db.index]
-            end, keys = db.table.keys(slot, count)
-            clocks = db.table.clocks(slot, len(keys))
-            self._next_slots[db.index] = end if end < db.table.size else 0
-            count -= len(keys)
-            for at, key in enumerate(keys):
-                self._add(sample, db, key, read_i32_le(clocks, 4 * at))
+        """Add ``count`` keys, which follow those of the last sample."""
+        positions = db.table.clocks(self._next_slots[db.index], count)
+        position: i64 = 0
+        for at in range(count):
+            position = read_i64_le(positions, 8 * at)
+            self._add(sample, db, position, position & CLOCK_MASK)
+        self._next_slots[db.index] = (position >> 32) + 1
 
     def _sample_volatile(self, db: Database, count: int, sample: Sample) -> None:
         """Draw keys with a deadline. Their order follows their age, so a range would be biased."""
         volatile = db.volatile
         for at in range(count):
             position = at if count == volatile else int(self._random() * volatile)
-            key, deadline, clock = db.table.expiring_key(position)
-            assert deadline is not None
-            self._add(sample, db, key, deadline if self._is_by_deadline else clock)
+            self._add(sample, db, position, self._find(db, position).time)
 
-    def _add(self, sample: Sample, db: Database, key: bytes, time: int) -> None:
+    def _find(self, db: Database, position: i64) -> Candidate:
+        """Return the key at a position of :class:`Sample`."""
+        if not self._is_volatile:
+            keys = db.table.keys(position >> 32, 1)[1]
+            return Candidate(db, keys[position >> 24 & 255], position & CLOCK_MASK)
+        key, deadline, clock = db.table.expiring_key(position)
+        assert deadline is not None
+        return Candidate(db, key, deadline if self._is_by_deadline else clock)
+
+    def _add(self, sample: Sample, db: Database, position: i64, time: int) -> None:
         keyspace = self._keyspace
         if self._is_by_deadline:
             score = -time
@@ -191,5 +200,7 @@ class CandidatePool:
             score = -keyspace.lfu_decayed(time)
         else:
             score = (keyspace.clock - time) & CLOCK_MASK
-        if sample.accepts(score) and not db.is_protected(key):
-            sample.add(score, Candidate(db, key, time))
+        if not sample.accepts(score):
+            return
+        if not keyspace.has_protected_keys or not db.is_protected(self._find(db, position).key):
+            sample.add(score, db.index, position)
