@@ -85,13 +85,16 @@ bits_sort_by_weight(PyObject *Py_UNUSED(module), PyObject *args)
     Weighted *items = PyMem_New(Weighted, count);
     if (items == NULL)
         return PyErr_NoMemory();
+    int is_sorted = 1;
     for (size_t at = 0; at < count; at++) {
         uint64_t bits = number_read_uint(py_bytes_data(weights) + at * sizeof bits, sizeof bits, 0);
         memcpy(&items[at].weight, &bits, sizeof bits);
         if (!py_check_bytes("an element", items[at].element = PyList_GET_ITEM(list, at)))
             return PyMem_Free(items), NULL;
+        is_sorted &= !at || items[at - 1].weight < items[at].weight;
     }
-    qsort(items, count, sizeof *items, bits_compare_weighted);
+    if (!is_sorted)
+        qsort(items, count, sizeof *items, bits_compare_weighted);
     for (size_t at = 0; at < count; at++)
         PyList_SET_ITEM(list, at, items[at].element);
     PyMem_Free(items);

@@ -93,15 +93,17 @@ number_format_double(unsigned char *to, double value)
     return to + strlen(fraction) - begin;
 }
 
-static inline int
-number_compare_items(const void *one, const void *other)
-{
-    int64_t a = ((const NumberedItem *)one)->number, b = ((const NumberedItem *)other)->number;
-    return (a > b) - (a < b);
-}
-
+/* Shellsort. For the few hundred items of an intset, qsort() spends most of its time in calls. */
 void
 number_sort(NumberedItem *items, size_t count)
 {
-    qsort(items, count, sizeof *items, number_compare_items);
+    for (size_t gap = count; gap > 1;) {
+        gap = gap < 10 ? 1 : gap * 3 / 10 | 1;
+        for (size_t from = gap, to; from < count; from++) {
+            NumberedItem item = items[from];
+            for (to = from; to >= gap && items[to - gap].number > item.number; to -= gap)
+                items[to] = items[to - gap];
+            items[to] = item;
+        }
+    }
 }

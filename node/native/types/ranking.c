@@ -2,6 +2,7 @@
 
 #include "base/alloc.h"
 #include "base/cow.h"
+#include "base/number.h"
 #include "types/score_map.h"
 #include "types/sorted_list.h"
 #include "types/zset_args.h"
@@ -254,11 +255,13 @@ ranking_packed_scores(SortedList *self, PyObject *const *args, Py_ssize_t nargs)
     if (keys == NULL || start == stop)
         return keys;
     SortedListIterator iterator = sorted_list_iterate(self, start);
-    char *to = PyBytes_AS_STRING(keys);
+    unsigned char *to = py_bytes_data(keys);
     for (size_t rank = start, count; rank < stop; rank += count) {
         const SortedListEntry *entries = sorted_list_next(&iterator, stop - rank, &count);
-        for (size_t i = 0; i < count; i++, to += sizeof(double))
-            memcpy(to, &entries[i].score, sizeof(double));
+        for (uint64_t i = 0, bits; i < count; i++) {
+            memcpy(&bits, &entries[i].score, sizeof bits);
+            to = number_write_uint(to, bits, sizeof bits, 0);
+        }
     }
     return keys;
 }

@@ -2,6 +2,7 @@
 
 #include "base/alloc.h"
 #include "base/heap_api.h"
+#include "base/number.h"
 #include "formats/resp.h"
 #include "types/score_array.h"
 #include "types/zset_args.h"
@@ -196,9 +197,10 @@ scores_packed_scores(ScoreArray *self, PyObject *const *args, Py_ssize_t nargs)
     if (!zset_args_read_range(self->count, args, nargs, &start, &stop))
         return NULL;
     PyObject *keys = PyBytes_FromStringAndSize(NULL, (stop - start) * sizeof(double));
-    for (size_t rank = start; keys != NULL && rank < stop; rank++)
-        memcpy(PyBytes_AS_STRING(keys) + (rank - start) * sizeof(double), self->headers[rank].score,
-               sizeof(double));
+    for (uint64_t rank = start, bits; keys != NULL && rank < stop; rank++) {
+        memcpy(&bits, self->headers[rank].score, sizeof bits);
+        number_write_uint(py_bytes_data(keys) + (rank - start) * sizeof bits, bits, sizeof bits, 0);
+    }
     return keys;
 }
 

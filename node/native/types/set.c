@@ -33,6 +33,13 @@ set_search(unsigned char *entry, const unsigned char *end, const Item *item)
     const unsigned char last[2] = {size > 1 ? item->data[size - 2] : 1, item->data[size - 1]};
     uint16_t wanted, found;
     memcpy(&wanted, last, 2);
+    /* This loop is vectorized, and detects most misses without following the entries. */
+    unsigned char prefix = size, may_match = 0;
+    for (size_t at = size; at < (size_t)(end - entry); at++)
+        may_match |=
+            (entry[at - size] == prefix) & (entry[at - 1] == last[0]) & (entry[at] == last[1]);
+    if (!may_match)
+        return NULL;
     /* Most entries are as long as the previous one. With `step` updated in a branch, the processor
        predicts that and scans several entries at once. The asm keeps the compiler from turning the
        branch into a data dependency. */

@@ -42,6 +42,7 @@ BY_RADIUS: Final = 2  # GEORADIUS and GEORADIUSBYMEMBER
 READ_ONLY: Final = 4  # their _RO variants
 
 GeoMatch = tuple[bytes, float, float]  # member, score, distance in meters
+RankedMatch = tuple[int, float, float]  # the same with the member's rank
 _get_distance: Final = itemgetter(2)
 
 
@@ -179,6 +180,7 @@ class GeoSearch:
     __slots__ = (
         "zset",
         "shape",
+        "ranks",
         "unit",
         "order",
         "count",
@@ -279,6 +281,15 @@ class GeoSearch:
             self.shape = _polygon_shape(polygon)
         elif center is not None and size is not None:
             self.shape = Shape(center[0], center[1], size[0], size[1], size[2])
+        # The start and the stop of the ranks in each box, in the order in which Redis searches.
+        self.ranks: list[int] = []
+        if zset is not None and self.shape is not None:
+            for box in self.shape.find_boxes():
+                low, beyond = box.scores()
+                start, stop = zset.scores.count_below(low), zset.scores.count_below(beyond)
+                if start < stop:
+                    self.ranks.append(start)
+                    self.ranks.append(stop)
 
     def _read_radius(self, radius_: bytes, unit: bytes) -> tuple[float, float, float]:
         radius = double(radius_, b"ERR need numeric radius")
@@ -297,48 +308,40 @@ class GeoSearch:
 
     def offload_if_slow(self, ctx: Session) -> None:
         """Leave the search to a child if its boxes have many members."""
-        zset, shape = self.zset, self.shape
-        if zset is None or shape is None:
-            return
-        if len(zset.scores) * LOOKUP_NS >= ctx.engine.offloading.threshold_ns:
-            count = 0
-            for box in shape.find_boxes():
-                low, beyond = box.scores()
-                count += zset.scores.count_below(beyond) - zset.scores.count_below(low)
-            offload(ctx, count * LOOKUP_NS)
+        count = 0
+        for at in range(0, len(self.ranks), 2):
+            count += self.ranks[at + 1] - self.ranks[at]
+        offload(ctx, count * LOOKUP_NS)
 
     def find(self) -> list[GeoMatch]:
         """Return the members in the area."""
-        found = self._collect()
+        if self.zset is None or self.shape is None:
+            return []
+        found = self._collect(self.zset, self.shape)
         # Without ANY, COUNT selects the nearest ones.
         order = self.order or (1 if self.count and not self.any else 0)
         if order:
             found.sort(key=_get_distance, reverse=order < 0)
-        return found[: self.count] if self.count else found
+        scores = self.zset.scores
+        return [  # Members are read last, since each costs a cache miss.
+            (scores.members(rank, rank + 1)[0], score, distance)
+            for rank, score, distance in (found[: self.count] if self.count else found)
+        ]
 
-    def _collect(self) -> list[GeoMatch]:
-        """Return the members in the area, in the order in which Redis finds them."""
-        found: list[GeoMatch] = []
-        zset = self.zset
-        shape = self.shape
-        if zset is None or shape is None:
-            return found
-        for box in shape.find_boxes():
-            low, beyond = box.scores()
-            start, stop = zset.scores.count_below(low), zset.scores.count_below(beyond)
+    def _collect(self, zset: SortedSet, shape: Shape) -> list[RankedMatch]:
+        """Return the ranks in the area, in the order in which Redis finds them."""
+        found: list[RankedMatch] = []
+        for box in range(0, len(self.ranks), 2):
+            start, stop = self.ranks[box], self.ranks[box + 1]
             scores = zset.scores.packed_scores(start, stop)
-            members: list[bytes] = []
             for at in range(stop - start):
                 score = read_f64_le(scores, 8 * at)
                 longitude, latitude = decode(score)
                 distance = shape.distance_if_inside(longitude, latitude)
-                if distance < 0.0:
-                    continue
-                if not members:  # only if needed, since each costs a cache miss
-                    members = zset.scores.members(start, stop)
-                found.append((members[at], score, distance))
-                if self.any and len(found) == self.count:
-                    return found
+                if distance >= 0.0:
+                    found.append((start + at, score, distance))
+                    if self.any and len(found) == self.count:
+                        return found
         return found
 
     def describe(self, ctx: Session) -> Reply:

@@ -9,8 +9,8 @@ them. Methods that take an existing (score, member) raise KeyError if there is n
 
 from __future__ import annotations
 
+import struct
 import sys
-from array import array
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final, cast
 
@@ -163,8 +163,8 @@ class PlainRanking:
         return [member for _, member in self.entries(start, stop)]
 
     def packed_scores(self, start: int, stop: int, /) -> bytes:
-        """Return the scores in a range of ranks, as packed doubles."""
-        return array("d", [score for score, _ in self.entries(start, stop)]).tobytes()
+        """Return the scores in a range of ranks, as little-endian doubles."""
+        return b"".join([struct.pack("<d", score) for score, _ in self.entries(start, stop)])
 
 
 make_ranking: Callable[[], Ranking] = cast("Callable[[], Ranking]", PlainRanking)

@@ -10,8 +10,8 @@ entry.
 
 from __future__ import annotations
 
+import struct
 import sys
-from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable
 from operator import itemgetter
@@ -173,8 +173,8 @@ class PlainScores:
         return [member for _, member in self._entries[start:stop]]
 
     def packed_scores(self, start: int, stop: int, /) -> bytes:
-        """Return the scores in a range of ranks, as packed doubles."""
-        return array("d", [score for score, _ in self._entries[start:stop]]).tobytes()
+        """Return the scores in a range of ranks, as little-endian doubles."""
+        return b"".join([struct.pack("<d", score) for score, _ in self._entries[start:stop]])
 
     def entries(self, start: int, stop: int, /) -> list[Entry]:
         """Return the (score, member) pairs in a range of ranks."""
