@@ -6,6 +6,7 @@ A stand-in for uv records what it is asked to do. `.ci/run` uses the script with
 from __future__ import annotations
 
 import os
+import runpy
 import shutil
 import signal
 import subprocess
@@ -175,3 +176,22 @@ def test_a_moved_environment_is_refused_and_kept(checkout: Checkout) -> None:
     assert checkout.run() == []
     assert checkout.stderr.endswith("To fix: rm -rf .venv && ./run\n")
     assert (checkout.root / ".venv").exists()
+
+
+@pytest.mark.parametrize("obstacle", [None, "optimized", "no program", "no headers", "no pip"])
+def test_the_systems_python_replaces_one_that_is_not_optimized(
+    monkeypatch: pytest.MonkeyPatch, obstacle: str | None
+) -> None:
+    choose_python = runpy.run_path(str(ROOT / "run"))["choose_python"]
+    options = "--enable-optimizations" if obstacle == "optimized" else "--enable-shared"
+    with monkeypatch.context() as patch:
+        patch.setattr(sys, "platform", "linux")
+        patch.setattr(sys, "base_prefix", "/opt/pyenv")
+        patch.setattr(sys, "executable", "/opt/pyenv/bin/python")
+        patch.setattr("sysconfig.get_config_var", lambda _: options)
+        patch.setattr(os, "access", lambda *_: obstacle != "no program")
+        patch.setattr(Path, "exists", lambda _: obstacle != "no headers")
+        patch.setattr(subprocess, "call", lambda *_, **__: int(obstacle == "no pip"))
+        chosen = choose_python()
+    system = f"/usr/bin/python3.{sys.version_info.minor}"
+    assert chosen == ("/opt/pyenv/bin/python" if obstacle else system)
