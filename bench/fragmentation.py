@@ -9,7 +9,7 @@ import random
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import count as count_up
 from itertools import islice
 from pathlib import Path
@@ -22,7 +22,8 @@ from tests.wire import Client, info
 
 METHOD: Final = (
     "`python -m bench --fragmentation` fills a new node with one shape of data, takes a snapshot "
-    "without writes, removes nine tenths of the data evenly, and then sends FLUSHALL. Resident "
+    "without writes, removes nine tenths of the data evenly, and then sends FLUSHALL. Shapes "
+    "with many keys are also filled a second time, and thinned out by expiry. Resident "
     "memory is anonymous memory beyond that of the empty server, once it has stopped falling, but "
     "after 30 s at most. Its limit is 1.25 times `used_memory` plus 16 MB, and that of a "
     "snapshot's copy-on-write is 5% of `used_memory`. For the peaks, the newest redis-server "
@@ -41,6 +42,18 @@ DRIFTING_SIZES: Final = (50, 200, 1000, 5000, 30_000, 400)
 Requests = list[list[bytes]]
 
 
+def _key(n: int) -> bytes:
+    return b"key:%09d" % n
+
+
+def _delete(n: int) -> Requests:
+    return [[b"DEL", _key(n)]]
+
+
+def _expire(n: int) -> Requests:
+    return [[b"PEXPIRE", _key(n), b"%d" % (100 + n % 1000)]]
+
+
 @dataclass(frozen=True, slots=True)
 class DataShape:
     """A kind of data that consists of numbered units, such as keys, of about ``unit_bytes``."""
@@ -48,12 +61,8 @@ class DataShape:
     name: str
     unit_bytes: int
     add: Callable[[int], Requests]
-    remove: Callable[[int], Requests] = lambda n: [[b"DEL", _key(n)]]
+    remove: Callable[[int], Requests] = _delete
     directives: tuple[str, ...] = ()
-
-
-def _key(n: int) -> bytes:
-    return b"key:%09d" % n
 
 
 def _texts(n: int, count: int, size: int) -> list[bytes]:
@@ -101,7 +110,7 @@ EXPIRING: Final = DataShape(
     "strings of 200 bytes that expire",
     290,
     lambda n: [[b"SET", _key(n), bytes(200), b"EX", b"100000"]],
-    lambda n: [[b"PEXPIRE", _key(n), b"%d" % (100 + n % 1000)]],
+    _expire,
 )
 DATA_SHAPES: Final = (
     STRINGS,
@@ -255,7 +264,7 @@ def _measure_drift(command: list[str], size: int) -> tuple[int, Duel]:
 
 def _measure_removal(command: list[str], shape: DataShape, size: int) -> tuple[int, Duel, float]:
     """Return the peak, the memory at the end, and the longest wait after the removal in ms."""
-    with observe(command) as observed:
+    with observe(command, *shape.directives) as observed:
         observed.thin_out(shape, observed.fill(shape, size))
         with Pinger(observed.server) as pinger:
             settled = observed.settle(shape.name)
@@ -270,6 +279,9 @@ def examine_fragmentation(
     for shape in DATA_SHAPES:
         report(f"fragmentation: {shape.name}")
         limited += _examine_shape(ours, shape, size)
+        if shape.remove is _delete and shape is not STRINGS:
+            expiring = replace(shape, name=f"{shape.name}: nine tenths expire", remove=_expire)
+            limited.append(_measure_removal(ours, expiring, size)[1])
     report("fragmentation: drifting sizes")
     (peak, end), (their_peak, their_end) = (_measure_drift(each, size) for each in (ours, theirs))
     limited.append(end)

@@ -27,9 +27,10 @@ METHOD: Final = (
     "their default directives except for snapshots. The column `best peer` has the lower figure of "
     "those two. All get the same requests, from four clients in pipelines of 32, for 300,000 keys "
     "and 20,000 larger collections (`bench/cpu/catalogue.py`). They take turns about every 20 ms, "
-    "and figures are medians. A row with several requests shows their mean. The requests of "
-    "applications are recorded first, and sent again by one client, starting without data. In "
-    "cluster mode, one node owns all slots. With a replica, only the master's time counts."
+    "and a ratio is the median of those of the turns. A row with several requests shows their "
+    "mean. The requests of applications are recorded first, and sent again by one client, starting "
+    "without data. In cluster mode, one node owns all slots. With a replica, only the master's "
+    "time counts."
 )
 
 MAX_MEAN: Final = 1.1  # times the best peer's, as the limits below
@@ -118,6 +119,14 @@ def _compare(name: str, figures: Sequence[float], limit: float, unit: str = "µs
     return Duel(name, unit, figures[0], min(figures[1:]), limit)
 
 
+def _compare_turns(name: str, turns: Sequence[Sequence[float]], limit: float) -> Duel:
+    """Compare within each turn, since the machine's speed changes from one turn to the next."""
+    medians = column_medians(turns)
+    best = min(range(1, len(medians)), key=medians.__getitem__)
+    ratio = statistics.median(turn[0] / turn[best] for turn in turns)
+    return Duel(name, "µs", ratio * medians[best], medians[best], limit)
+
+
 def _summarize(rows: list[Duel]) -> Duel:
     ours = statistics.geometric_mean(row.ours for row in rows)
     theirs = statistics.geometric_mean(row.theirs for row in rows)
@@ -139,7 +148,7 @@ def _compare_row(
     for _ in range(turns):
         batches = make(max(round(TURN_MICROSECONDS / cost), 200))
         found.append([driver.measure(batches) for driver in drivers])
-    return _compare(row.name, column_medians(found), limit)
+    return _compare_turns(row.name, found, limit)
 
 
 def _replay(servers: Sequence[ServerProcess], name: str, recording: Recording, turns: int) -> Duel:
@@ -151,7 +160,8 @@ def _replay(servers: Sequence[ServerProcess], name: str, recording: Recording, t
             server.call(*request)
         return Driver(server).measure(batches)
 
-    return _compare(name, measure_medians(measure, servers, turns), MAX_ROW)
+    found = [[measure(server) for server in servers] for _ in range(turns)]
+    return _compare_turns(name, found, MAX_ROW)
 
 
 def _examine_cache(servers: Sequence[ServerProcess], rounds: int) -> list[Duel]:
