@@ -66,7 +66,9 @@ TIMEOUT_POSITIONS: Final = {
 GRACE_MS: Final = 1000
 MAX_IDLE_POOLS: Final = 64
 REPLICA_POLL_INTERVAL_SECONDS: Final = 0.01
-MAX_WAIT_STEP_SECONDS: Final = 1.0  # longest single WAIT at a node, since the client may disconnect
+LOSS_POLL_INTERVAL_SECONDS: Final = 0.1  # how often a WAIT checks whether a master was lost
+# The longest single WAIT on a client's dedicated connection, which cannot be closed to cancel it.
+MAX_WAIT_STEP_SECONDS: Final = 1.0
 GROUP_POLL_INTERVAL_SECONDS: Final = 1.0
 KEY_POLL_INTERVAL_SECONDS: Final = 0.1  # used if key tracking is unavailable
 # WAIT fails if a master that acknowledged a write of the client within this time is lost.
@@ -243,7 +245,7 @@ class BlockingRouter:
             for slot, master in masters:
                 pools = [self._borrow(client)] if master.is_sentrio else self._list_used(client)
                 questions += [(pool, slot) for pool in pools]
-            poll = _ReplicaPoll(self._dispatcher, client, wait, questions)
+            poll = _ReplicaPoll(self._dispatcher, client, wait, questions, self.release_pool)
             wait.on_end = poll.cancel
             client.dedicated |= not all(master.is_sentrio for _, master in masters)
             self._start(poll.run)
@@ -318,22 +320,68 @@ class _BlockedTask(ABC):
 class _ReplicaPoll(_BlockedTask):
     """Polls the masters until enough replicas have acknowledged all writes.
 
-    Each of ``questions`` is a pool, and a slot of the master to ask through it.
+    Each of ``questions`` is a pool, and a slot of the master to ask through it. ``release``
+    gives up the connections that a client has borrowed.
     """
 
     def __init__(
-        self, dispatcher: Dispatcher, client: Client, wait: Wait, questions: list[tuple[Pool, int]]
+        self,
+        dispatcher: Dispatcher,
+        client: Client,
+        wait: Wait,
+        questions: list[tuple[Pool, int]],
+        release: Callable[[Client], None],
     ) -> None:
         super().__init__(dispatcher, client, wait)
         self._questions = questions
+        self._release = release
         since_ns = dispatcher.engine.ended_ns - RECENT_WRITE_NS
         self._wrote = {target: ns for target, ns in client.wrote.items() if ns > since_ns}
+
+    def cancel(self, wait: Wait) -> None:
+        super().cancel(wait)
+        self._abandon_questions()
+
+    def _finish(self, reply: bytes) -> None:
+        self._abandon_questions()
+        super()._finish(reply)
+
+    def _abandon_questions(self) -> None:
+        """End unanswered WAITs, so that the client's next blocking command need not follow them."""
+        pool = self._client.blocking_pool
+        if pool is not None and pool.is_busy:
+            self._release(self._client)
+
+    def _is_lost(self) -> bool:
+        """Return whether a master that has acknowledged writes may have been replaced since."""
+        return any(target.broken_ns >= ns for target, ns in self._wrote.items())
+
+    async def _ask_all(self, seconds: float, replies: list[bytes], done: trio.CancelScope) -> None:
+        async with trio.open_nursery() as nursery:
+            for pool, slot in self._questions:
+                nursery.start_soon(self._ask, pool, slot, seconds, replies)
+        done.cancel()
+
+    async def _collect(self, seconds: float) -> list[bytes]:
+        """Return the masters' replies. Stop early once the missing ones no longer matter."""
+        replies: list[bytes] = []
+        with trio.move_on_after(max(seconds, 0) + GRACE_MS / 1000) as scope:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._ask_all, seconds, replies, scope)
+                while not scope.cancel_called:
+                    await trio.sleep(LOSS_POLL_INTERVAL_SECONDS)
+                    if self._is_lost() or any(reply[0] == ERROR for reply in replies):
+                        scope.cancel()
+        return replies
 
     async def _ask(self, pool: Pool, slot: int, seconds: float, replies: list[bytes]) -> None:
         """Append a node's encoded reply, unless it has failed. Never blocks a shared link."""
         words = self._wait.argv[:-1]
         if pool in (self._client.own_pool, self._client.blocking_pool):
-            words.append(b"%d" % max(1, min(seconds, MAX_WAIT_STEP_SECONDS) * 1000))
+            # Our nodes are not asked in steps, since each would also wait for later writes.
+            if pool is self._client.own_pool:
+                seconds = min(seconds, MAX_WAIT_STEP_SECONDS)
+            words.append(b"%d" % max(1, seconds * 1000))
             request = self._dispatcher.make(words, slot, True)
         else:
             request = self._dispatcher.make([], slot, True)
@@ -350,15 +398,10 @@ class _ReplicaPoll(_BlockedTask):
     async def _execute(self) -> None:
         """Poll until every master reports enough replicas, or the timeout expires."""
         argv = self._wait.argv
-        deadline = trio.current_time() + (int(argv[-1]) / 1000 or 1e9)
+        deadline = trio.current_time() + min(int(argv[-1]) / 1000 or 1e9, 1e9)
         counts = [0] * (len(argv) - 2)
         while True:
-            replies: list[bytes] = []
-            left = deadline - trio.current_time()
-            with trio.move_on_after(max(left, 0) + GRACE_MS / 1000):
-                async with trio.open_nursery() as nursery:
-                    for pool, slot in self._questions:
-                        nursery.start_soon(self._ask, pool, slot, left, replies)
+            replies = await self._collect(deadline - trio.current_time())
             if len(replies) < len(self._questions):
                 # A master that does not answer counts as having no up-to-date replicas.
                 replies.append(encode(self._wait.timeout_reply, 2))
@@ -373,7 +416,7 @@ class _ReplicaPoll(_BlockedTask):
             enough = all(count >= int(word) for count, word in zip(counts, argv[1:-1], strict=True))
             reply = encode(counts[0] if len(argv) == 3 else counts, 2)
             # A new connection or a new master knows nothing of these writes, and would confirm.
-            is_lost = any(target.broken_ns >= ns for target, ns in self._wrote.items())
+            is_lost = self._is_lost()
             if is_lost and any(map(int, argv[1:-1])):
                 reply = UNCONFIRMED
             if is_lost or enough:

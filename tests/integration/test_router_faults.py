@@ -11,12 +11,19 @@ import pytest
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.dispatcher import MAX_TOPOLOGY_AGE_NS
-from sentrio.testing import Cluster, ClusterNode, RouterProcess, free_port, scale_timeout
+from sentrio.testing import (
+    Cluster,
+    ClusterNode,
+    RouterProcess,
+    free_port,
+    scale_timeout,
+    wait_until,
+)
 from tests.clusters import OURS, count_blocked, make_cluster, run_tool
 from tests.plain_clients import Crowd, Execute, use_redis_cli, use_redis_py
 from tests.servers import node_command
 from tests.suites import long
-from tests.wire import OK, Client, Error, call, encode
+from tests.wire import OK, Client, Error, call, encode, info
 
 
 @pytest.fixture(scope="module")
@@ -158,6 +165,62 @@ def test_wait_counts_replicas_while_other_clients_keep_writing() -> None:
                 while not client.has_input():
                     other("INCR", "b")
                 assert client.read() == 1
+
+
+def test_wait_counts_a_replica_that_is_seconds_behind() -> None:
+    """A second WAIT at the master would also wait for the writes since the first."""
+    with (
+        make_cluster([OURS]) as cluster,
+        RouterProcess(cluster.form(1).nodes) as router,
+        Client(cluster[0]) as master,
+        Client(cluster[0]) as replica,
+        Client(router) as client,
+    ):
+
+        def is_online() -> bool:
+            replica.send("REPLCONF", "ACK", 0)
+            return "state=online" in str(info(master))
+
+        def read_number(field: str) -> int:
+            return int(info(master)[field])
+
+        replica.send("PSYNC", "?", -1)
+        wait_until(is_online)
+        assert client("SET", "a", 1) == OK
+        client.send("WAIT", 1, 0)
+        wait_until(lambda: read_number("blocked_clients") == 1)
+        offset, began = read_number("master_repl_offset"), read_number("uptime_in_seconds")
+        assert master("SET", "b", 1) == OK
+        wait_until(lambda: read_number("uptime_in_seconds") > began + 2)
+        replica.send("REPLCONF", "ACK", offset)
+        assert client.read() == 1
+
+
+def test_a_wait_without_a_timeout_ends_if_the_master_is_killed() -> None:
+    with (
+        make_cluster([OURS] * 2) as cluster,
+        RouterProcess(cluster.form(1, {1: 0}).nodes) as router,
+        Client(router) as client,
+    ):
+        cluster[1].wait_until_synchronized()
+        assert client("SET", "a", 1) == OK
+        client.send("WAIT", 2, 0)
+        wait_until(lambda: count_blocked(cluster[0]) == 1)
+        cluster[0].kill()
+        reply = client.read()
+        assert isinstance(reply, Error)
+        assert "UNCONFIRMED" in str(reply)
+
+
+def test_an_unblocked_wait_ends_at_the_masters(router: RouterProcess) -> None:
+    """Or else the client's next blocking command would be queued behind it."""
+    with Client(router) as client, Client(router) as other:
+        number = client("CLIENT", "ID")
+        client.send("WAIT", 5, 0)
+        wait_until(lambda: other("CLIENT", "UNBLOCK", number) == 1)
+        client.read()
+        assert other("RPUSH", "jobs", "first") == 1
+        assert client("BLPOP", "jobs", 0) == [b"jobs", b"first"]
 
 
 def test_writes_wait_while_a_proxy_answers_for_a_dead_node() -> None:
