@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from sentrio.node.engine.command import Command
-from sentrio.node.lua.conversion import PLAIN, RAISING, SILENT, Function, Value
+from sentrio.node.lua.conversion import PLAIN, RAISING, SILENT, Function, Value, make_request
 from sentrio.node.scripting.runner import TO_ALL, TO_FILE, TO_REPLICAS, Runner
 from sentrio.node.system.version import REDIS_VERSION
 
@@ -160,14 +160,12 @@ class Api:
         """Return whether the client may execute a command."""
         if not arguments:
             return {b"err": b"ERR Please specify at least one argument for this redis lib call"}
-        texts = [as_text(argument) for argument in arguments]
-        if None in texts:
+        if not make_request(arguments):
             return {b"err": b"ERR Lua redis lib command arguments must be strings or integers"}
-        request = [text for text in texts if text is not None]
-        command = self._runner.engine.table.find(request)
+        command = self._runner.engine.table.find(arguments)
         if type(command) is not Command:
             return {b"err": b"ERR Invalid command passed to redis.acl_check_cmd()"}
-        return self._runner.may_call(command, request)
+        return self._runner.may_call(command, arguments)
 
     def breakpoint(self, arguments: list[Any]) -> Value:
         """Return false: there is no debugger."""

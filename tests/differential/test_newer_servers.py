@@ -263,3 +263,14 @@ def test_scripts_pass_numbers_as_the_same_text(node: ServerProcess, newest: Serv
         for number in numbers.split():
             request = ("EVAL", f"return redis.call('ECHO', {number})", 0)
             assert ours(*request) == theirs(*request)
+
+
+def test_scripts_check_rights_for_the_key_that_they_would_use(
+    node: ServerProcess, newest: ServerProcess
+) -> None:
+    for server in (node, newest):
+        with Client(server) as admin, Client(server) as client:
+            admin("ACL", "SETUSER", "numbers", "on", "nopass", "+@all", f"~{10**17}")
+            client("AUTH", "numbers", "any")
+            assert client("EVAL", "return redis.acl_check_cmd('GET', 1e17)", 0) == 1
+            admin("ACL", "DELUSER", "numbers")
