@@ -71,6 +71,15 @@ which Redis 8.8 forgets.
 
 `LSET` refuses every index outside the list. Redis 8.8 and Valkey 9.1 keep only the lowest 32 bits
 of it, so 4294967296 replaces the first element there.
+
+`GEOSEARCH` and `GEORADIUS` find the same members around longitude 180 as around -180. Redis 8.8 and
+Valkey 9.1 miss some of them around 180 (`findings/geosearch-at-longitude-180.sh`).
+
+`SORT` reads an empty element as 0 and skips leading spaces, as Redis 7 does. Redis 8.8 and Valkey
+9.1 refuse both.
+
+Scripts pass a number to a command as the shortest text that reads back as the same double. Redis 8.8
+prints a few doubles with other digits, such as 1e23 as `99999999999999990000000`, and 0/0 as `-nan`.
 """
 
 
