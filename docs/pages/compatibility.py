@@ -78,8 +78,9 @@ Valkey 9.1 miss some of them around 180 (`findings/geosearch-at-longitude-180.sh
 `SORT` reads an empty element as 0 and skips leading spaces, as Redis 7 does. Redis 8.8 and Valkey
 9.1 refuse both.
 
-Scripts pass a number to a command as the shortest text that reads back as the same double. Redis 8.8
-prints a few doubles with other digits, such as 1e23 as `99999999999999990000000`, and 0/0 as `-nan`.
+Scripts pass a number to a command as the shortest text that reads back as the same double. Redis
+8.8 prints a few doubles with other digits, such as 1e23 as `99999999999999990000000`, and 0/0 as
+`-nan`.
 """
 
 

@@ -216,6 +216,7 @@ def test_an_unblocked_wait_ends_at_the_masters(router: RouterProcess) -> None:
     """Or else the client's next blocking command would be queued behind it."""
     with Client(router) as client, Client(router) as other:
         number = client("CLIENT", "ID")
+        assert isinstance(number, int)
         client.send("WAIT", 5, 0)
         wait_until(lambda: other("CLIENT", "UNBLOCK", number) == 1)
         client.read()
