@@ -1,4 +1,4 @@
-"""Draws `docs/top-80.svg` and `docs/top-120.svg`: `python -m docs.screenshots`.
+"""Draws `docs/images/top-80.svg` and `docs/images/top-120.svg`: `python -m docs.screenshots`.
 
 Starts a cluster with `sentrio up`, writes to it, kills a master, and draws what `sentrio top` shows
 on terminals of two widths.
@@ -23,7 +23,7 @@ from docs.recording.client import Writer
 from docs.recording.drawing import draw
 from docs.recording.terminal import Line, Terminal
 
-FOLDER: Final = Path(__file__).resolve().parent
+FOLDER: Final = Path(__file__).resolve().parent / "images"
 SIZES: Final = ((80, 24), (120, 24))
 FIRST_PORT: Final = 7000
 SENTINEL_PORT: Final = 27000

@@ -116,7 +116,7 @@ def show_version(context: click.Context, _: click.Parameter, wanted: bool) -> No
         "sentrio node --port 6379": "Run a single server.",
         "sentrio cluster --help": "Show the commands for operators of a cluster.",
         'eval "$(_SENTRIO_COMPLETE=bash_source sentrio)"': (
-            "Complete command lines in bash. For zsh and fish, see docs/getting-started.md."
+            "Enable completion in bash. For zsh and fish, see docs/tutorial/getting-started.md."
         ),
     },
 )
@@ -153,7 +153,7 @@ def node(arguments: tuple[str, ...]) -> NoReturn:
     """Run a data node. It accepts the arguments of redis-server.
 
     Options are configuration directives, written as --name value. They override the config file.
-    All directives are in docs/configuration.md.
+    All directives are in docs/reference/configuration.md.
     """
     from sentrio.programs import run_node  # see the docstring of the module
 
@@ -177,7 +177,7 @@ def sentinel(arguments: tuple[str, ...]) -> NoReturn:
 
     The config file is required and must be writable, because the sentinel saves its state there.
     Options are configuration directives, written as --name value. They override the config file.
-    All directives are in docs/sentinel.md.
+    All directives are in docs/reference/sentinel.md.
     """
     from sentrio.programs import run_sentinel  # see the docstring of the module
 
@@ -199,7 +199,7 @@ def router(arguments: tuple[str, ...]) -> NoReturn:
     """Serve a whole cluster to clients that know of one server only.
 
     The cluster may consist of Sentrio's, Redis's or Valkey's nodes. Options are configuration
-    directives, written as --name value. What works is in docs/router.md.
+    directives, written as --name value. What works is in docs/reference/router.md.
     """
     from sentrio.programs import run_router  # see the docstring of the module
 

@@ -25,7 +25,7 @@ from sentrio.help import CliCommand
 from sentrio.testing import scale_timeout
 from tests.installation import ROOT
 
-PAGES: Final = [ROOT / "README.md", *sorted(ROOT.glob("docs/*.md"))]
+PAGES: Final = [ROOT / "README.md", *sorted(ROOT.glob("docs/**/*.md"))]
 PRELUDE: Final = Path(__file__).with_name("sandbox.sh")
 APART: Final = ("unshare", "--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child")
 LIMIT: Final = 120.0

@@ -1,4 +1,4 @@
-"""The users of docs/security.md, with exactly the rights that this page gives them."""
+"""The users of docs/how-to/security.md, with exactly the rights that this page gives them."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 from typing import Final
 
-PAGE: Final = Path(__file__).parents[1] / "docs" / "security.md"
+PAGE: Final = Path(__file__).parents[1] / "docs/how-to/security.md"
 PASSWORD: Final = "the-secret"
 RIGHTS: Final[dict[str, list[str]]] = {}
 ON_SENTINELS: Final[dict[str, list[str]]] = {}

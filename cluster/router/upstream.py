@@ -6,8 +6,9 @@ Replies come in the order of the requests, and are passed on as they are.
 After a refusal a connection is *stopped*: it sends nothing more until all that it has sent is
 answered. Then the dispatcher gets the refused and the queued requests at once, in their order.
 
-A node with synchronous replication records the replies to writes (`docs/exactly-once.md`). The
-connection is then a *stream*, in which both sides count the replies.
+A node with synchronous replication records the replies to writes
+(`docs/reference/exactly-once.md`). The connection is then a *stream*, in which both sides count the
+replies.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 #   kubectl apply -k deploy/kubernetes-outside
 #
 # They are redirected to the machines' addresses and the ports in services.yml, and clients in pods to the
-# pods. If the machines cannot be reached from outside, use load balancers (docs/networks.md).
+# pods. If the machines cannot be reached from outside, use load balancers (docs/how-to/networks.md).
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -2,7 +2,7 @@
 #
 #   kubectl apply -k deploy/kubernetes-tls
 #
-# cert-manager renews the certificates in time. Then tell each server to read them (docs/security.md).
+# cert-manager renews the certificates in time. Then tell each server to read them (docs/how-to/security.md).
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

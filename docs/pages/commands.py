@@ -18,7 +18,7 @@ from sentrio.node.system.network import SystemNetwork
 from tests.differential.families import NEWER_FAMILIES
 
 ROOT: Final = Path(__file__).resolve().parents[2]
-NAME: Final = "commands.md"
+NAME: Final = "reference/commands.md"
 
 _INTRODUCTION: Final = """\
 # Commands

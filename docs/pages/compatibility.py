@@ -10,7 +10,7 @@ from typing import Final
 from docs.pages.commands import installed_commands
 from tests.applications.catalogue import TITLES, Application, list_uses
 
-NAME: Final = "compatibility.md"
+NAME: Final = "reference/compatibility.md"
 
 _INTRODUCTION: Final = """\
 # Compatibility

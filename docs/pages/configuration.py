@@ -8,7 +8,7 @@ from sentrio.node.config import directives, ignored
 from sentrio.node.config.directive import Directive, Memory
 from sentrio.node.config.syntax import format_memory
 
-NAME: Final = "configuration.md"
+NAME: Final = "reference/configuration.md"
 
 _INTRODUCTION: Final = """\
 # Configuration

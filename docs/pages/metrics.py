@@ -6,7 +6,7 @@ from typing import Final
 
 from sentrio.node.telemetry.catalogue import PREFIX, SECTIONS, Metric
 
-NAME: Final = "metrics.md"
+NAME: Final = "reference/metrics.md"
 
 _INTRODUCTION: Final = """\
 # Metrics and health
@@ -35,9 +35,9 @@ connections are accepted, and each request must arrive within ten seconds.
 Names, types and labels are those of
 [redis_exporter](https://github.com/oliver006/redis_exporter), so its dashboards and alerts work.
 The exporter itself works with Sentrio's nodes and sentinels, too.
-[deploy/prometheus.yml](../deploy/prometheus.yml) scrapes the cluster of
-[docker-compose.yml](../docker-compose.yml), and
-[deploy/grafana/sentrio.json](../deploy/grafana/sentrio.json) is a dashboard for it.
+[deploy/prometheus.yml](../../deploy/prometheus.yml) scrapes the cluster of
+[docker-compose.yml](../../docker-compose.yml), and
+[deploy/grafana/sentrio.json](../../deploy/grafana/sentrio.json) is a dashboard for it.
 
 """
 

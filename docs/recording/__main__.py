@@ -16,7 +16,7 @@ from docs.recording.client import Writer
 from docs.recording.drawing import Frame, draw
 from docs.recording.terminal import Line, Terminal
 
-TARGET: Final = Path(__file__).resolve().parents[1] / "failover.svg"
+TARGET: Final = Path(__file__).resolve().parents[1] / "images/failover.svg"
 TITLE: Final = "sentrio up: a master is killed, and its replica takes over"
 COLUMNS: Final = 100
 ROWS: Final = 24

@@ -1,9 +1,9 @@
 """Records the replies to a router's writes, so that it can ask for them after a failure.
 
 A connection of a router is a *stream*, and a request is known by the index of its reply there. The
-reply to a write is its *completion record* (RIFL, SOSP 2015). `docs/exactly-once.md` has the
-protocol. This module keeps its invariant: **a change and its record are in one transaction of the
-command log.**
+reply to a write is its *completion record* (RIFL, SOSP 2015). `docs/reference/exactly-once.md` has
+the protocol. This module keeps its invariant: **a change and its record are in one transaction of
+the command log.**
 
 To that end the log is held back while a stream's request runs, and then released together with the
 record. Consecutive requests for keys share one transaction and one entry. Meanwhile the data are

@@ -80,7 +80,7 @@ class DataType:
 
     Optional:
 
-    titles          the headings of its groups in docs/commands.md, by their names
+    titles          the headings of its groups in docs/reference/commands.md, by their names
     components      factories of the components that the type needs, e.g. for periodic work
     make_index      makes a database's index of the values that need one (:class:`ValueIndex`)
     copy            for COPY; by default `Collection.copy`

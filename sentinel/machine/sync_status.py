@@ -1,4 +1,4 @@
-"""What a node with synchronous replication reports in INFO (`docs/sync-replication.md`)."""
+"""What INFO reports about synchronous replication (`docs/reference/sync-replication.md`)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Servers, sentinels and clusters for tests, with fault injection (`docs/testing.md`).
+"""Servers, sentinels and clusters for tests, with fault injection (`docs/how-to/testing.md`).
 
 pytest discovers the fixtures `sentrio_server`, `sentrio_sentinels` and `sentrio_cluster` itself.
 The same objects also work without pytest.

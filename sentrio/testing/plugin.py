@@ -1,4 +1,4 @@
-"""The pytest plugin: the fixtures that `docs/testing.md` describes.
+"""The pytest plugin: the fixtures that `docs/how-to/testing.md` describes.
 
 pytest imports this module in every project where Sentrio is installed. So it imports the rest only
 when a test uses a fixture.

@@ -210,7 +210,7 @@ def test_each_replica_gets_its_form(
 
 
 def test_there_and_back_while_somebody_writes(start_node: StartServer) -> None:
-    """The steps of docs/migrating.md."""
+    """The steps of docs/how-to/migrating.md."""
     node = start_node(*DIRECTIVES)
     with (
         ServerProcess(require_valkey(), *DIRECTIVES, name="valkey") as valkey,

@@ -27,7 +27,10 @@ LINES: Final = [*(line for page in PAGES for line in list_command_lines(page)), 
 
 # Pages that share a sandbox, in this order. Each other page has its own.
 TOGETHER: Final = (
-    ("README.md", "docs/up.md", "sentrio --help", "sentrio chaos --help", "docs/chaos.md"),
+    (
+        *("README.md", "docs/reference/up.md", "sentrio --help"),
+        *("sentrio chaos --help", "docs/reference/chaos.md"),
+    ),
     ("sentrio node --help", "sentrio sentinel --help"),
     (*dict.fromkeys(line.page for line in EXAMPLES if line.page.startswith("sentrio cluster ")),),
 )

@@ -1,4 +1,4 @@
-"""The steps of docs/migrating.md, from Redis to Sentrio and back, while a client writes."""
+"""The steps of docs/how-to/migrating.md, from Redis to Sentrio and back, while a client writes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What `docs/operations.md` tells an operator to do with synchronous replication, and to see."""
+"""The procedures of `docs/how-to/operations.md` for synchronous replication."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Each example of `docs/testing.md` works as written."""
+"""Each example of `docs/how-to/testing.md` works as written."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from sentrio.testing import scale_timeout
 from tests.installation import ROOT
 from tests.servers import PACKAGES
 
-PAGE: Final = (ROOT / "docs" / "testing.md").read_text(encoding="utf-8")
+PAGE: Final = (ROOT / "docs/how-to/testing.md").read_text(encoding="utf-8")
 EXAMPLES: Final = re.findall(r"^```python\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
 PROGRAMS: Final = [example for example in EXAMPLES if "def test_" not in example]
 

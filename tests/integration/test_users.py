@@ -1,4 +1,4 @@
-"""Programs that log in as users with exactly the rights that docs/security.md gives them."""
+"""Programs that log in as users with exactly the rights that docs/how-to/security.md gives them."""
 
 from __future__ import annotations
 

@@ -75,7 +75,7 @@ def format_page(results: Sequence[TrialResult], command: str, build: str) -> str
         _wrap(
             "Real servers, each in a network namespace of its own, under one schedule of faults. "
             "Clients on both sides of the partitions append to lists and read them, and [the "
-            "checker of `sentrio chaos`](chaos.md#what-is-checked) examines every reply. "
+            "checker of `sentrio chaos`](reference/chaos.md#what-is-checked) examines every reply. "
             f"`{command}` wrote this page on {dt.datetime.now(dt.UTC):%Y-%m-%d}, with "
             f"{build}. All systems ran at the same time on {os.cpu_count()} cores "
             f"({platform.system()}, {platform.machine()})."

@@ -1,6 +1,7 @@
 """A router's requests are executed once, at whichever step their master fails.
 
-`docs/exactly-once.md` describes the protocol. All scenarios run whole servers in virtual time.
+`docs/reference/exactly-once.md` describes the protocol. All scenarios run whole servers in virtual
+time.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Slots move under synchronous replication, while either side fails at each step.
 
-`docs/sync-replication.md` describes the protocol. All scenarios run whole servers in virtual time.
+`docs/reference/sync-replication.md` describes the protocol. All scenarios run whole servers in
+virtual time.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What clients have sent and were told, and what that promises (`docs/guarantees.md`).
+"""What clients have sent and were told, and what that promises (`docs/reference/guarantees.md`).
 
 Beside their other requests, clients append unique tokens to *journals*, which are lists. A request
 that is sent again gets new tokens, so a journal shows which of the attempts took effect.

@@ -4,7 +4,7 @@ After a round, the servers must recover by themselves. Then the clients rest, an
 
 - each replica has the same data as its master at the same offset;
 - each node has the same data after it has replayed its append-only file;
-- the journals are what the replies and `docs/guarantees.md` promise (:mod:`.ledger`).
+- the journals are what the replies and `docs/reference/guarantees.md` promise (:mod:`.ledger`).
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Which guarantee holds for a shard's acknowledged writes, and what weakens it.
 
-Everything follows from the nodes' INFO replication, whose fields `docs/sync-replication.md`
-explains. Redis's and Valkey's nodes have none of these fields, and replicate asynchronously.
+Everything follows from the nodes' INFO replication, whose fields
+`docs/reference/sync-replication.md` explains. Redis's and Valkey's nodes have none of these fields,
+and replicate asynchronously.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Requests with keys in several slots, executed as transactions (`docs/cross-slot.md`).
+"""Requests with keys in several slots, executed as transactions (`docs/reference/cross-slot.md`).
 
 A request becomes a *plan* (:mod:`sentrio.cluster.machine.transactions.steps`), which
 :mod:`.coordination` executes atomically, or :mod:`.splitting` step by step if a node cannot take

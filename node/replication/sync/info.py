@@ -1,4 +1,4 @@
-"""The fields of INFO about synchronous replication. `docs/sync-replication.md` explains them."""
+"""The fields of INFO about synchronous replication (`docs/reference/sync-replication.md`)."""
 
 from __future__ import annotations
 

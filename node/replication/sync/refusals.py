@@ -1,6 +1,7 @@
 """The errors of a node that cannot confirm a request.
 
-Client libraries look only at the first word. `docs/sync-replication.md` says what they do with it.
+Client libraries look only at the first word. `docs/reference/sync-replication.md` says what they do
+with it.
 """
 
 from __future__ import annotations
