@@ -1,7 +1,9 @@
-"""Benchmarks that compare our node with redis-server: `python -m bench`.
+"""The benchmarks, which compare Sentrio with Redis and Valkey: `./run bench --help`.
 
-`load` measures both with redis-benchmark in turns. `memory` measures the size of a million keys and
-members. `stalls` looks for pauses with ten million keys. `report` prints the results with their
-targets. The other modules measure durability, replication, cluster mode, sentinels and
-introspection.
+- :mod:`.registry` lists them. Each is a generator of tables in a module of its own.
+- :mod:`.benchmark` makes a subcommand of such a generator.
+- :mod:`.results` defines measurements, targets and tables, and their JSON form.
+- :mod:`.runner` runs each benchmark in a separate process, and :mod:`.terminal` prints the tables.
+
+Modules that the registry does not name are loads and clients that several benchmarks share.
 """

@@ -1,9 +1,4 @@
-"""Snapshots and the append-only file of both servers, side by side.
-
-Measures how long a snapshot, a rewrite of the append-only file and a start take, how much memory a
-snapshot needs and how long clients wait while data is written, and the throughput of writes with
-the append-only file.
-"""
+"""Writing and loading snapshots and the append-only file."""
 
 from __future__ import annotations
 
@@ -13,21 +8,35 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import replace
 from typing import Final
 
 import psutil
 
-from bench.duel import Duel
+from bench.benchmark import (
+    benchmark,
+    count_option,
+    report_progress,
+    rounds_option,
+    seconds_option,
+)
 from bench.load import (
-    SETTINGS,
-    WORKLOADS,
-    Comparison,
+    FIFTY_CLIENTS,
+    SET,
     compare,
+    measure,
     start_contenders,
     start_load,
 )
 from bench.pinger import Pinger
+from bench.programs import Commands, Servers
+from bench.results import (
+    Measurement,
+    Table,
+    Target,
+    max_ratio,
+    max_value,
+    min_ratio,
+)
 from sentrio.testing import ServerProcess
 from tests.wire import Client, Error
 
@@ -38,6 +47,7 @@ STALL_LIMIT: Final = 100.0  # ms
 SLOWER: Final = 1.0  # seconds
 SLOWER_REWRITE: Final = 1.2
 LARGER: Final = 2.0  # memory
+MIN_WRITE_RATIO: Final = 0.9  # requests/s
 
 _LOADED: Final = re.compile(r"DB loaded from (?:disk|append only file): ([0-9.]+) seconds")
 
@@ -77,29 +87,47 @@ DATA: Final[tuple[tuple[str, Callable[[int], Requests], int], ...]] = (
 )
 
 
-def examine_files(ours: list[str], theirs: list[str], keys: int, rounds: int) -> list[Duel]:
-    """Return the cost of writing and loading snapshots and logs of ``keys`` small strings."""
-    duels: list[Duel] = []
+@benchmark(
+    count_option(
+        "--keys", 1_000_000, 20_000, "Small strings. Of mixed keys, there are a fifth as many."
+    ),
+    rounds_option(3),
+    seconds_option(2.5),
+    needs=["redis-benchmark"],
+)
+def run(servers: Servers, keys: int, rounds: int, seconds: float) -> Iterator[Table]:
+    """Snapshots and the append-only file.
+
+    The durations of loading are those in the servers' logs. During a BGSAVE while eight clients
+    send SETs, the growth in the proportional set size of parent and child is measured, and the
+    longest time that another client waits for PING. Writes to the append-only file are measured
+    with redis-benchmark and 50 clients. Figures are medians of the rounds.
+    """
     for name, requests, share in DATA:
+        report_progress(name)
         count = keys // share
-        what = f"{count:,} {name}"
-        pair = [_snapshot(command, requests(count), rounds) for command in (ours, theirs)]
-        duels.append(_duel(f"BGSAVE of {what}", "s", pair, "save", SLOWER))
-        duels.append(_duel(f"start from the snapshot of {what}", "s", pair, "load", SLOWER))
-        pair = [_log(command, requests(count), rounds) for command in (ours, theirs)]
-        duels.append(_duel(f"start from the log of {what}", "s", pair, "load", SLOWER))
-        duels.append(_duel(f"BGREWRITEAOF of {what}", "s", pair, "rewrite", SLOWER_REWRITE))
-    pair = [_under_writes(command, keys, rounds) for command in (ours, theirs)]
-    duels.append(_duel("more memory during BGSAVE under writes", "MiB", pair, "memory", LARGER))
-    stall = _duel("longest wait during BGSAVE", "ms", pair, "stall", STALL_LIMIT)
-    duels.append(replace(stall, absolute=True))
-    return duels
+        saved = [_snapshot(command, requests(count), rounds) for command in servers.pair]
+        logged = [_log(command, requests(count), rounds) for command in servers.pair]
+        rows = [
+            _pick("BGSAVE", "s", saved, "save", max_ratio(SLOWER)),
+            _pick("loading the snapshot", "s", saved, "load", max_ratio(SLOWER)),
+            _pick("loading the append-only file", "s", logged, "load", max_ratio(SLOWER)),
+            _pick("BGREWRITEAOF", "s", logged, "rewrite", max_ratio(SLOWER_REWRITE)),
+        ]
+        yield Table(f"{count:,} {name}", rows)
+    busy = [_under_writes(command, keys, rounds) for command in servers.pair]
+    rows = [
+        _pick("additional memory", "MiB", busy, "memory", max_ratio(LARGER)),
+        _pick("longest wait", "ms", busy, "stall", max_value(STALL_LIMIT)),
+    ]
+    yield Table("BGSAVE under writes", rows)
+    yield Table("Writes to the append-only file", _measure_writes(servers.pair, rounds, seconds))
 
 
-def _duel(
-    name: str, unit: str, pair: list[dict[str, float]], key: str, limit: float | None
-) -> Duel:
-    return Duel(name, unit, pair[0][key], pair[1][key], limit)
+def _pick(
+    name: str, unit: str, pair: list[dict[str, float]], key: str, target: Target
+) -> Measurement:
+    return Measurement(name, unit, pair[0][key], pair[1][key], target)
 
 
 def _timed(client: Client, command: str, *busy: bytes) -> float:
@@ -209,15 +237,11 @@ def _proportional(process: psutil.Process) -> int:
     return total
 
 
-def examine_logged_writes(
-    ours: list[str], theirs: list[str], rounds: int, seconds: float
-) -> list[Comparison]:
-    """Measure SET with 50 clients and the append-only file."""
-    workload = next(each for each in WORKLOADS if each.name == "SET")
-    found: list[Comparison] = []
+def _measure_writes(commands: Commands, rounds: int, seconds: float) -> list[Measurement]:
+    rows = []
     for policy in ("everysec", "always"):
         directives = ("--appendonly", "yes", "--save", "", "--appendfsync", policy)
-        setting = SETTINGS[0].with_name(f"50 clients, appendfsync {policy}", 0.90)
-        with start_contenders(ours, theirs, *directives) as contenders:
-            found.append(compare(*contenders, workload, setting, rounds, seconds))
-    return found
+        with start_contenders(commands, *directives) as contenders:
+            figures = measure(contenders, SET, FIFTY_CLIENTS, rounds, seconds)
+        rows += compare(f"SET, appendfsync {policy}", figures, min_ratio(MIN_WRITE_RATIO))
+    return rows

@@ -1,31 +1,37 @@
-"""The time from kill -9 of a master to the first acknowledged write, with a timeout of 5 s.
-
-Our nodes replicate synchronously, so our sentinels tell a dead master from a slow one. Redis waits
-for its timeout. Both have append-only files, and a client writes until the moment of the kill.
-"""
+"""Failovers with synchronous replication, where sentinels tell a dead master from a slow one."""
 
 from __future__ import annotations
 
 import statistics
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from math import inf
 from typing import Final
 
-from bench.duel import Duel
-from bench.load import Commands
-from bench.sentinel import SENTINELS, Writer
+from bench.benchmark import (
+    benchmark,
+    count_option,
+    report_progress,
+)
+from bench.programs import Commands, Servers
+from bench.results import (
+    Measurement,
+    Table,
+    max_ratio,
+    max_value,
+)
 from bench.shards import TIMEOUT, Pair
-from sentrio.testing import Cluster, RouterProcess, Sentinels, ServerProcess, wait_until
+from bench.writer import Writer
+from sentrio.testing import SENTINEL, Cluster, RouterProcess, Sentinels, ServerProcess, wait_until
 from sentrio.testing.outages import kill_all
+from sentrio.testing.programs import is_sentrio
 from tests.background import Background
 from tests.wire import Client
 
-DOWN_AFTER_MS: Final = 5_000  # also the cluster's node timeout
-FAILOVER_TIMEOUT_MS: Final = 10_000
+SENTINELS: Final = 3
 WARM_UP_SECONDS: Final = 0.5  # of writes before each kill
-MAX_OUTAGE_SECONDS: Final = 4 * DOWN_AFTER_MS / 1000  # then a cluster counts as down for good
+MAX_OUTAGE_TIMEOUTS: Final = 4  # then a cluster counts as down for good
 MAX_MEDIAN_MS: Final = 250
 MAX_ROUTED_WAIT_MS: Final = 400
 REQUEST_INTERVAL_SECONDS: Final = 0.001
@@ -86,34 +92,41 @@ class Incrementer(Background):
         wait_until(lambda: self._count >= goal or self.has_failed, "a new master", TIMEOUT)
 
 
-def examine_failovers(
-    servers: Commands, sentinel: list[str], times: int, progress: Callable[[str], None]
-) -> list[Duel]:
-    """Return all figures. ``servers`` are our node and Redis, and ``sentinel`` is ours."""
-    progress("failovers: a master under sentinels")
-    duels = _compare("a master under sentinels", *_kill_masters(servers, sentinel, times))
-    for count, what in ((1, "a master of a cluster"), (2, "two of a cluster's three masters")):
-        progress(f"failovers: {what}")
-        duels += _compare(what, *_kill_in_clusters(servers, sentinel, times, count))
-    progress("failovers: behind a router")
-    return duels + compare_behind_routers(servers, sentinel, times)
+@benchmark(
+    count_option("--kills", 3, 1, "Failovers in each setup."),
+    count_option("--timeout-ms", 5000, 2000, "Failure timeout of sentinels and cluster nodes."),
+)
+def run(servers: Servers, kills: int, timeout_ms: int) -> Iterator[Table]:
+    """The outage after kill -9 of a master, and the writes lost.
 
+    All nodes have append-only files. Sentrio replicates synchronously, and has three sentinels.
+    Redis has three of its own sentinels, or is a cluster that elects new masters itself. Both have
+    the same `down-after-milliseconds` and `cluster-node-timeout`.
 
-def compare_behind_routers(servers: Commands, sentinel: list[str], times: int) -> list[Duel]:
-    """Return what a plain client notices of killed masters, with our router before each cluster."""
-    ours = _kill_behind_router(servers[0], sentinel, times)
-    theirs = _kill_behind_router(servers[1], None, times)
-    name = f"longest wait of a plain client behind a router, in {times} kills"
+    A client writes to each master up to 400 times a second. After the kill, it retries every 5 ms:
+    in a cluster at the shard's nodes, and otherwise at the address that a sentinel gives it. An
+    outage lasts from the signal to the first acknowledged write on every shard that was hit. A
+    cluster that is still down after four timeouts counts as never recovering. In the last setup,
+    Sentrio's router is in front of each cluster, and a plain client sends INCR and never retries.
+    """
+    report_progress("a master with sentinels")
+    yield _compare("Master with sentinels", *_kill_masters(servers.pair, timeout_ms, kills))
+    for count, title in ((1, "One master of a cluster"), (2, "Two of three masters at once")):
+        report_progress(title.lower())
+        yield _compare(title, *_kill_in_clusters(servers.pair, timeout_ms, kills, count))
+    report_progress("behind a router")
+    ours, theirs = (_kill_behind_router(each, timeout_ms, kills) for each in servers.pair)
     waits = 1000 * ours.max_wait_seconds, 1000 * theirs.max_wait_seconds
-    return [
-        Duel(name, "ms", *waits, MAX_ROUTED_WAIT_MS, absolute=True),
-        Duel("its errors and wrong replies", "", ours.failures, theirs.failures, 0, absolute=True),
+    rows = [
+        Measurement("longest wait", "ms", *waits, max_value(MAX_ROUTED_WAIT_MS)),
+        Measurement("errors and wrong replies", "", ours.failures, theirs.failures, max_value(0)),
     ]
+    yield Table("Plain client behind a router", rows)
 
 
-def _kill_behind_router(command: list[str], sentinel: list[str] | None, times: int) -> Incrementer:
+def _kill_behind_router(command: list[str], timeout_ms: int, times: int) -> Incrementer:
     with ExitStack() as stack:
-        pair = _start_cluster(stack, command, sentinel)[0]
+        pair = _start_cluster(stack, command, timeout_ms)[0]
         router = stack.enter_context(RouterProcess([pair.master, pair.replica]))
         client = stack.enter_context(Incrementer(router, pair.key))
         for _ in range(times):
@@ -125,35 +138,36 @@ def _kill_behind_router(command: list[str], sentinel: list[str] | None, times: i
     return client
 
 
-def _compare(what: str, ours: Outages, theirs: Outages) -> list[Duel]:
-    name = f"kill -9 of {what} to the first write"
-    times = len(ours.lengths)
+def _compare(title: str, ours: Outages, theirs: Outages) -> Table:
     medians = statistics.median(ours.lengths), statistics.median(theirs.lengths)
-    return [
-        Duel(f"{name}, median of {times}", "ms", *medians, MAX_MEDIAN_MS, absolute=True),
-        Duel("the same, against Redis", "ms", *medians, 1 / MIN_SPEEDUP),
-        Duel(f"the slowest of {times}", "ms", max(ours.lengths), max(theirs.lengths)),
-        Duel("acknowledged writes lost", "", ours.lost, theirs.lost, 0, absolute=True),
+    rows = [
+        Measurement("median outage", "ms", *medians, max_value(MAX_MEDIAN_MS)),
+        Measurement("median outage, relative to Redis", "ms", *medians, max_ratio(1 / MIN_SPEEDUP)),
+        Measurement("longest outage", "ms", max(ours.lengths), max(theirs.lengths)),
+        Measurement("acknowledged writes lost", "", ours.lost, theirs.lost, max_value(0)),
     ]
+    return Table(title, rows)
 
 
-def _monitor(group: Sentinels | Cluster, command: list[str], *directives: str) -> None:
+def _monitor(
+    group: Sentinels | Cluster, timeout_ms: int, command: Sequence[str] = SENTINEL, *directives: str
+) -> None:
     group.monitor(
         [command] * SENTINELS,
         *directives,
-        down_after_ms=DOWN_AFTER_MS,
-        failover_timeout_ms=FAILOVER_TIMEOUT_MS,
+        down_after_ms=timeout_ms,
+        failover_timeout_ms=2 * timeout_ms,
     )
 
 
-def _kill_masters(servers: Commands, sentinel: list[str], times: int) -> tuple[Outages, Outages]:
+def _kill_masters(servers: Commands, timeout_ms: int, times: int) -> tuple[Outages, Outages]:
     """Kill masters with two replicas, whose clients ask the sentinels for their address."""
     results = Outages(), Outages()
     with ExitStack() as stack:
         ours = Sentinels.of([servers[0]] * 3, *DIRECTIVES, name="bench-ours", sync_replication=True)
-        _monitor(stack.enter_context(ours).form(), sentinel)
+        _monitor(stack.enter_context(ours).form(), timeout_ms)
         theirs = Sentinels.of([servers[1]] * 3, *DIRECTIVES, name="bench")
-        _monitor(stack.enter_context(theirs).form(), servers[1], "--sentinel")
+        _monitor(stack.enter_context(theirs).form(), timeout_ms, servers[1], "--sentinel")
         for _ in range(times):
             for group, outages in zip((ours, theirs), results, strict=True):
                 old = group.master
@@ -168,36 +182,32 @@ def _kill_masters(servers: Commands, sentinel: list[str], times: int) -> tuple[O
 
 
 def _kill_in_clusters(
-    servers: Commands, sentinel: list[str], times: int, count: int
+    servers: Commands, timeout_ms: int, times: int, count: int
 ) -> tuple[Outages, Outages]:
     """Kill ``count`` masters at once, in our cluster and in one that fails over by itself."""
     results = Outages(), Outages()
     with ExitStack() as stack:
-        clusters = _start_cluster(stack, servers[0], sentinel), _start_cluster(stack, servers[1])
+        clusters = [_start_cluster(stack, command, timeout_ms) for command in servers]
         for at in range(times):
             for pairs, outages in zip(clusters, results, strict=True):
                 if inf not in outages.lengths:
-                    _kill_shards([pairs[(at + n) % len(pairs)] for n in range(count)], outages)
+                    hit = [pairs[(at + n) % len(pairs)] for n in range(count)]
+                    _kill_shards(hit, outages, MAX_OUTAGE_TIMEOUTS * timeout_ms / 1000)
     return results
 
 
-def _start_cluster(
-    stack: ExitStack, command: list[str], sentinel: list[str] | None = None
-) -> list[Pair]:
-    cluster = Cluster.of(
-        [command] * 6,
-        *DIRECTIVES,
-        *("--cluster-node-timeout", str(DOWN_AFTER_MS)),
-        name="bench-ours" if sentinel else "bench",
-        sync_replication=sentinel is not None,
-    )
+def _start_cluster(stack: ExitStack, command: list[str], timeout_ms: int) -> list[Pair]:
+    """Start three shards. Ours replicate synchronously, and have sentinels."""
+    is_ours = is_sentrio(command)
+    directives = (*DIRECTIVES, "--cluster-node-timeout", str(timeout_ms))
+    cluster = Cluster.of([command] * 6, *directives, sync_replication=is_ours)
     stack.enter_context(cluster).form(3, {3: 0, 4: 1, 5: 2})
-    if sentinel:
-        _monitor(cluster, sentinel)
+    if is_ours:
+        _monitor(cluster, timeout_ms)
     return [Pair(cluster, shard) for shard in range(3)]
 
 
-def _kill_shards(pairs: Sequence[Pair], outages: Outages) -> None:
+def _kill_shards(pairs: Sequence[Pair], outages: Outages, limit: float) -> None:
     with ExitStack() as stack:
         writers = [
             stack.enter_context(
@@ -205,7 +215,7 @@ def _kill_shards(pairs: Sequence[Pair], outages: Outages) -> None:
             )
             for pair in pairs
         ]
-        if not outages.measure([pair.master for pair in pairs], writers, MAX_OUTAGE_SECONDS):
+        if not outages.measure([pair.master for pair in pairs], writers, limit):
             return
     for pair in pairs:
         pair.swap()

@@ -5,9 +5,19 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+from collections.abc import Iterator
 
+from bench.benchmark import (
+    benchmark,
+    rounds_option,
+)
+from bench.programs import Servers
+from bench.results import (
+    Measurement,
+    Table,
+    max_value,
+)
 from bench.rounds import column_medians
-from bench.stalls import Finding
 
 SERVER_LIMIT = 500.0
 CLUSTER_LIMIT = 4000.0
@@ -42,19 +52,24 @@ formation.stop()
 """
 
 
-def examine_fixtures(rounds: int) -> list[Finding]:
-    """Return the medians of several runs."""
+@benchmark(rounds_option(3))
+def run(_servers: Servers, rounds: int) -> Iterator[Table]:
+    """The start and the reset of the servers of `sentrio.testing`.
+
+    Each round starts them in a new process, including all imports, and empties them 50 times, as
+    happens between tests. Figures are medians.
+    """
     server, cluster = _measure("Server", rounds), _measure("Cluster", rounds)
     embedded = _measure("Server", rounds, "embedded")
-    return [
-        Finding("first server, until it has stored a key", server[0], SERVER_LIMIT, "ms"),
-        Finding("the same server for a further test, emptied", server[1], CLEAN_LIMIT, "ms"),
-        Finding("further server in the process of the tests", embedded[0], EMBEDDED_LIMIT, "ms"),
-        Finding(
-            "cluster of 3 masters, 3 replicas and 3 sentinels", cluster[0], CLUSTER_LIMIT, "ms"
-        ),
-        Finding("the same cluster for a further test, emptied", cluster[1], CLEAN_LIMIT, "ms"),
-    ]
+    found = (
+        ("first server, until it has stored a key", server[0], SERVER_LIMIT),
+        ("emptying it for the next test", server[1], CLEAN_LIMIT),
+        ("another server in the process of the tests", embedded[0], EMBEDDED_LIMIT),
+        ("cluster of 3 masters, 3 replicas and 3 sentinels", cluster[0], CLUSTER_LIMIT),
+        ("emptying the cluster for the next test", cluster[1], CLEAN_LIMIT),
+    )
+    rows = [Measurement(name, "ms", taken, None, max_value(limit)) for name, taken, limit in found]
+    yield Table("Fixtures", rows, theirs="")
 
 
 def _measure(kind: str, rounds: int, engine: str = "sentrio") -> list[float]:

@@ -7,30 +7,30 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from itertools import count as count_up
 from itertools import islice
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
-from bench.duel import Duel
+from bench.benchmark import (
+    benchmark,
+    count_option,
+    report_progress,
+    selection_option,
+)
 from bench.pinger import Pinger
+from bench.programs import Servers
+from bench.results import (
+    Measurement,
+    Table,
+    max_ratio,
+    max_value,
+)
 from sentrio.testing import ServerProcess
 from tests.wire import Client, info
-
-METHOD: Final = (
-    "`python -m bench --fragmentation` fills a new node with one shape of data, takes a snapshot "
-    "without writes, removes nine tenths of the data evenly, and then sends FLUSHALL. Shapes "
-    "with many keys are also filled a second time, and thinned out by expiry. Resident "
-    "memory is anonymous memory beyond that of the empty server, once it has stopped falling, but "
-    "after 30 s at most. Its limit is 1.25 times `used_memory` plus 16 MB, and that of a "
-    "snapshot's copy-on-write is 5% of `used_memory`. For the peaks, the newest redis-server "
-    "gets the same requests, with `activedefrag yes`. Drifting sizes: `allkeys-lru`, and values "
-    "that grow from about 50 bytes to 30 kB and shrink again, in steps that each write as "
-    "much as `maxmemory`, while a tenth of the keys are read again."
-)
 
 MEGABYTE: Final = 1 << 20
 MAX_RESIDENT_RATIO: Final = 1.25
@@ -38,6 +38,11 @@ SLACK_BYTES: Final = 16 * MEGABYTE
 MAX_COPIED_SHARE: Final = 0.05
 MAX_WAIT_SECONDS: Final = 30.0
 DRIFTING_SIZES: Final = (50, 200, 1000, 5000, 30_000, 400)
+# Our defaults. With its own, Redis would not defragment, or would ignore the first 100 MB of waste.
+DEFRAGMENTATION: Final = (
+    *("--activedefrag", "yes", "--active-defrag-ignore-bytes", "4mb"),
+    *("--active-defrag-threshold-lower", "5", "--active-defrag-threshold-upper", "15"),
+)
 
 Requests = list[list[bytes]]
 
@@ -207,7 +212,7 @@ class ObservedServer:
             time.sleep(0.05)
         return self.read("rdb_last_cow_size")
 
-    def settle(self, name: str) -> Duel:
+    def settle(self, name: str) -> Measurement:
         """Wait until the memory is within its limit and has stopped falling, and return both."""
         deadline = time.monotonic() + MAX_WAIT_SECONDS
         before = self.measure()
@@ -217,14 +222,24 @@ class ObservedServer:
             resident = self.measure()
             is_at_rest = resident > before - MEGABYTE and not self.read("active_defrag_running")
             if (resident <= limit and is_at_rest) or time.monotonic() > deadline - 1.5:
-                return Duel(name, "MB", resident / MEGABYTE, limit / MEGABYTE, 1.0)
+                return Measurement(
+                    name, "MiB", resident / MEGABYTE, None, max_value(limit / MEGABYTE)
+                )
             before = resident
+
+
+class Course(NamedTuple):
+    """The peak in bytes, the memory at the end, and a client's longest wait while it fell."""
+
+    peak: int
+    end: Measurement
+    wait_ms: float
 
 
 @contextmanager
 def observe(command: list[str], *directives: str) -> Iterator[ObservedServer]:
     """Run a server without persistence. In cluster mode, it has all slots."""
-    options = ("--save", "", "--rdbcompression", "no", "--activedefrag", "yes", *directives)
+    options = ("--save", "", "--rdbcompression", "no", *DEFRAGMENTATION, *directives)
     with ServerProcess(command, *options, name="fragmentation") as server, Client(server) as client:
         if "--cluster-enabled" in directives:
             client("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
@@ -233,15 +248,16 @@ def observe(command: list[str], *directives: str) -> Iterator[ObservedServer]:
         yield ObservedServer(server, client)
 
 
-def _examine_shape(command: list[str], shape: DataShape, size: int) -> list[Duel]:
+def _examine_shape(command: list[str], shape: DataShape, size: int) -> list[Measurement]:
     with observe(command, *shape.directives) as observed:
         count = observed.fill(shape, size)
         limit = observed.read("used_memory") * MAX_COPIED_SHARE / MEGABYTE
-        copied = Duel(f"{shape.name}: snapshot", "MB", observed.save() / MEGABYTE, limit, 1.0)
+        name = f"{shape.name}: copied during a snapshot"
+        copied = Measurement(name, "MiB", observed.save() / MEGABYTE, None, max_value(limit))
         observed.thin_out(shape, count)
-        thinned = observed.settle(f"{shape.name}: a tenth is left")
+        thinned = observed.settle(f"{shape.name}: nine tenths removed")
         observed.client("FLUSHALL")
-        return [copied, thinned, observed.settle(f"{shape.name}: FLUSHALL")]
+        return [copied, thinned, observed.settle(f"{shape.name}: after FLUSHALL")]
 
 
 def _drift(size: int) -> Iterator[Requests]:
@@ -254,48 +270,68 @@ def _drift(size: int) -> Iterator[Requests]:
                 yield [[b"TOUCH", _key(draws.randint(0, number) // 10 * 10)]]
 
 
-def _measure_drift(command: list[str], size: int) -> tuple[int, Duel]:
-    """Return the peak, and the memory at the end with its limit."""
+def _await_end(observed: ObservedServer, name: str) -> Course:
+    with Pinger(observed.server) as pinger:
+        end = observed.settle(name)
+    return Course(observed.peak, end, pinger.longest)
+
+
+def _measure_drift(command: list[str], size: int) -> Course:
     with observe(command, "--maxmemory", str(size), "--maxmemory-policy", "allkeys-lru") as cache:
         cache.send(_drift(size), may_fail=True)  # Redis 8.8 refuses a few writes with OOM.
-        settled = cache.settle("drifting sizes")
-        return cache.peak, settled
+        return _await_end(cache, "drifting sizes")
 
 
-def _measure_removal(command: list[str], shape: DataShape, size: int) -> tuple[int, Duel, float]:
-    """Return the peak, the memory at the end, and the longest wait after the removal in ms."""
+def _measure_removal(command: list[str], shape: DataShape, size: int) -> Course:
     with observe(command, *shape.directives) as observed:
         observed.thin_out(shape, observed.fill(shape, size))
-        with Pinger(observed.server) as pinger:
-            settled = observed.settle(shape.name)
-        return observed.peak, settled, pinger.longest
+        return _await_end(observed, shape.name)
 
 
-def examine_fragmentation(
-    ours: list[str], theirs: list[str], size: int, report: Callable[[str], object]
-) -> tuple[list[Duel], list[Duel]]:
-    """Return our figures beside their limits, and beside Redis's, for ``size`` bytes of data."""
-    limited: list[Duel] = []
-    for shape in DATA_SHAPES:
-        report(f"fragmentation: {shape.name}")
-        limited += _examine_shape(ours, shape, size)
-        if shape.remove is _delete and shape is not STRINGS:
-            expiring = replace(shape, name=f"{shape.name}: nine tenths expire", remove=_expire)
-            limited.append(_measure_removal(ours, expiring, size)[1])
-    report("fragmentation: drifting sizes")
-    (peak, end), (their_peak, their_end) = (_measure_drift(each, size) for each in (ours, theirs))
-    limited.append(end)
-    compared = [
-        Duel("drifting sizes: peak", "MB", peak / MEGABYTE, their_peak / MEGABYTE, 1.0),
-        Duel("drifting sizes: at the end", "MB", end.ours, their_end.ours),
+@benchmark(
+    count_option("--megabytes", 100, 5, "Amount of data."),
+    selection_option(
+        "--shape",
+        [each.name for each in DATA_SHAPES],
+        ["small hashes", "sorted sets", "one stream with a group"],
+    ),
+)
+def run(servers: Servers, megabytes: int, shape: Sequence[str]) -> Iterator[Table]:
+    """Whether freed memory returns to the operating system.
+
+    Resident memory here is the anonymous memory beyond that of the empty server. It is read when it
+    has stopped falling, or after 30 s at most. Redis runs with `activedefrag yes` and Sentrio's
+    default thresholds, which are more eager than its own.
+
+    Both servers are filled with strings, nine tenths of which are then deleted or expire. As caches
+    with `allkeys-lru`, they get values that grow from about 50 bytes to 30 kB and shrink again;
+    each step writes as much as `maxmemory`. Finally, Sentrio alone is filled with each shape of
+    data, takes a snapshot, loses nine tenths of the data, and is flushed. Its resident memory
+    should fall to 1.25 times `used_memory` plus 16 MiB, and a snapshot should copy 5% of the data
+    at most.
+    """
+    size = megabytes * MEGABYTE
+    rows = []
+    for name, strings in (("nine tenths deleted", STRINGS), ("nine tenths expired", EXPIRING)):
+        report_progress(name)
+        rows += _compare(name, *(_measure_removal(each, strings, size) for each in servers.pair))
+    report_progress("drifting sizes")
+    rows += _compare("drifting sizes", *(_measure_drift(each, size) for each in servers.pair))
+    yield Table("Resident memory", rows)
+    rows = []
+    for each in (each for each in DATA_SHAPES if each.name in shape):
+        report_progress(each.name)
+        rows += _examine_shape(servers.ours, each, size)
+        if each.remove is _delete:
+            expiring = replace(each, name=f"{each.name}: nine tenths expired", remove=_expire)
+            rows.append(_measure_removal(servers.ours, expiring, size).end)
+    yield Table("Shapes of data", rows, theirs="")
+
+
+def _compare(name: str, ours: Course, theirs: Course) -> list[Measurement]:
+    peaks = ours.peak / MEGABYTE, theirs.peak / MEGABYTE
+    return [
+        Measurement(f"{name}: peak", "MiB", *peaks, max_ratio(1)),
+        replace(ours.end, name=f"{name}: afterwards", theirs=theirs.end.ours),
+        Measurement(f"{name}: longest wait", "ms", ours.wait_ms, theirs.wait_ms),
     ]
-    for shape in (STRINGS, EXPIRING):
-        (peak, end, wait), (their_peak, their_end, their_wait) = (
-            _measure_removal(each, shape, size) for each in (ours, theirs)
-        )
-        compared += [
-            Duel(f"{shape.name}: peak", "MB", peak / MEGABYTE, their_peak / MEGABYTE, 1.0),
-            Duel(f"{shape.name}: a tenth is left", "MB", end.ours, their_end.ours),
-            Duel(f"{shape.name}: longest wait meanwhile", "ms", wait, their_wait),
-        ]
-    return limited, compared

@@ -8,16 +8,26 @@ its own machine. The figure is the last moment at which anything was still wrong
 from __future__ import annotations
 
 import random
-import statistics
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from bench.duel import Duel
+from bench.benchmark import (
+    benchmark,
+    report_progress,
+    rounds_option,
+    selection_option,
+)
 from bench.load import NAMES
+from bench.programs import Servers
+from bench.results import (
+    Measurement,
+    Table,
+)
+from bench.rounds import column_medians
 from bench.shards import TIMEOUT, find_key
 from sentrio.node.client.topology import NodeLine, parse_view
 from sentrio.testing import Cluster, ClusterNode, wait_until
@@ -236,24 +246,34 @@ def measure(
     return found
 
 
-def examine_healing(commands: Sequence[list[str]], times: int) -> list[Duel]:
-    """Measure each scenario ``times`` times, by dropping packets. Our command is the first."""
+@benchmark(
+    selection_option(
+        "--cut-off", [each.name for each in SCENARIOS], [each.name for each in SCENARIOS]
+    ),
+    rounds_option(3),
+)
+def run(servers: Servers, cut_off: Sequence[str], rounds: int) -> Iterator[Table]:
+    """Recovery of a cluster from a network partition (needs root).
+
+    Three masters have a replica each, and every node is in a network namespace of its own. The node
+    timeout is 2 s. Packets between the named nodes and all others are dropped for 9 to 15 s, in
+    both clusters at once. Figures are medians of the time from the end of the partition until the
+    last node was right.
+    """
     obstacle = find_obstacle()
     if obstacle:
         raise RuntimeError(f"the network cannot be cut: {obstacle}")
     draw = random.Random(1)
-    duels: list[Duel] = []
     with ExitStack() as stack:
         clusters = [
             HostedCluster(stack, command, NODE_TIMEOUT, name)
-            for name, command in zip(NAMES, commands, strict=True)
+            for name, command in zip(NAMES, servers.pair, strict=True)
         ]
-        for scenario in SCENARIOS:
-            runs = [measure(clusters, scenario, DROP, draw.uniform(*CUT)) for _ in range(times)]
+        for scenario in (each for each in SCENARIOS if each.name in cut_off):
+            report_progress(scenario.name)
+            found = [measure(clusters, scenario, DROP, draw.uniform(*CUT)) for _ in range(rounds)]
+            rows = []
             for aspect in ASPECTS:
-                ours, theirs = (
-                    statistics.median(run[kind][aspect] for run in runs) for kind in range(2)
-                )
-                name = f"{scenario.name} cut off and back: {aspect}, median of {times}"
-                duels.append(Duel(name, "s", ours, theirs))
-    return duels
+                ours, theirs = column_medians([each[aspect] for each in pair] for pair in found)
+                rows.append(Measurement(aspect, "s", ours, theirs))
+            yield Table(f"Cut off: {scenario.name}", rows)

@@ -1,8 +1,4 @@
-"""What servers cost that have nothing to do: processor time, memory, and the time to start.
-
-`sentrio up` runs a cluster of our nodes with our sentinels, and then one of Redis's nodes, which
-Redis's sentinels monitor. The three measurements wait for 80 seconds each (25 with `--quick`).
-"""
+"""What servers cost that have nothing to do: processor time, memory, and the time to start."""
 
 from __future__ import annotations
 
@@ -21,51 +17,78 @@ from typing import Any, Final
 
 import psutil
 
-from bench.duel import Duel
-from bench.load import Commands
+from bench.benchmark import (
+    benchmark,
+    count_option,
+    report_progress,
+    seconds_option,
+)
+from bench.programs import Servers
+from bench.results import (
+    Measurement,
+    Table,
+    max_ratio,
+    max_value,
+)
 from bench.rounds import column_medians, run_rounds
-from sentrio.testing import SENTRIO, SentinelProcess, ServerProcess
+from sentrio.node.protocol.slots import SLOTS
+from sentrio.testing import SENTRIO, Cluster, SentinelProcess, ServerProcess
 
 SENTINELS: Final = 3
 QUORUM: Final = 2
-SETTLING: Final = 20.0
-"""Seconds until a new cluster is at rest, and its sentinels know each other."""
 STARTS: Final = 9
+UNIT: Final = "% of a core"
 MEGABYTE: Final = 1 << 20
 MAX_MEMORY_MB: Final = 28.0
 """Megabytes that an idle node may use."""
 
 
-def examine_idle(servers: Commands, sentinel: list[str], seconds: float) -> list[Duel]:
-    """Return all figures. ``sentinel`` is the command of Redis's sentinel."""
-    with _up(servers[0], SENTINELS) as document:
+@benchmark(
+    seconds_option(60, "How long each setup is observed. It first rests for a third of that."),
+    count_option("--nodes", 30, 4, "Masters in the large cluster."),
+)
+def run(servers: Servers, seconds: float, nodes: int) -> Iterator[Table]:
+    """The processor time, memory and start of servers without clients.
+
+    `sentrio up` runs three masters with a replica each, append-only files and three sentinels, and
+    the processor time of all processes counts, including its own. Then it runs the same with Redis
+    and Redis's sentinels. Starts are medians of nine single nodes, until a PING is answered. The
+    cost of gossip is the mean over a cluster of masters.
+    """
+    report_progress("sentrio up")
+    with _up(servers.ours, SENTINELS) as document:
         running = _find_processes(document)
         ours = _measure_share(running, seconds)
         our_memory = _measure_memory(document)
         with _view(document) as viewer:
             viewed = _measure_share([*running, viewer], seconds)
-    with _up(servers[1], 0) as document, ExitStack() as stack:
-        watchers = [psutil.Process(each.pid) for each in _monitor(stack, sentinel, document)]
+    with _up(servers.redis, 0) as document, ExitStack() as stack:
+        watchers = [psutil.Process(each.pid) for each in _monitor(stack, servers.redis, document)]
         # Redis's cluster would also run without the process that has started it.
-        running = [*_find_processes(document)[1:], *watchers]
-        theirs = _measure_share(running, seconds)
+        theirs = _measure_share([*_find_processes(document)[1:], *watchers], seconds)
         their_memory = _measure_memory(document)
-    starts = [column_medians(found) for found in run_rounds(_measure_start, servers, STARTS)]
-    unit = "% of a core"
-    return [
-        Duel("an idle cluster of 6 nodes and 3 sentinels", unit, ours, theirs, 2.0),
-        Duel("the same, with a terminal that shows it", unit, viewed, theirs),
-        Duel(
-            "resident memory of an idle node",
-            "MB",
-            our_memory,
-            their_memory,
-            MAX_MEMORY_MB,
-            absolute=True,
-        ),
-        Duel("processor time until a node answers", "ms", starts[0][0], starts[1][0]),
-        Duel("time until a node answers", "ms", starts[0][1], starts[1][1]),
+    starts = [column_medians(found) for found in run_rounds(_measure_start, servers.pair, STARTS)]
+    rows = [
+        Measurement("6 nodes and 3 sentinels", UNIT, ours, theirs, max_ratio(2)),
+        Measurement("the same with `sentrio top`", UNIT, viewed, theirs),
+        Measurement("memory of a node", "MiB", our_memory, their_memory, max_value(MAX_MEMORY_MB)),
+        Measurement("processor time until a node answers", "ms", starts[0][0], starts[1][0]),
+        Measurement("time until a node answers", "ms", starts[0][1], starts[1][1]),
     ]
+    yield Table("Idle servers", rows)
+    report_progress("gossip")
+    rows = []
+    for size in (3, nodes):
+        ours, theirs = (_measure_gossip(command, size, seconds) for command in servers.pair)
+        rows.append(Measurement(f"one of {size} nodes", UNIT, ours, theirs))
+    yield Table("Gossip", rows)
+
+
+def _measure_gossip(command: list[str], size: int, seconds: float) -> float:
+    shares = [SLOTS // size + (at < SLOTS % size) for at in range(size)]
+    with Cluster.of([command] * size) as cluster:
+        processes = [psutil.Process(node.pid) for node in cluster.form(shares).nodes]
+        return _measure_share(processes, seconds) / size
 
 
 @contextmanager
@@ -99,7 +122,9 @@ def _monitor(
         for at, master in enumerate(masters)
     ]
     return [
-        stack.enter_context(SentinelProcess(command, statements, name=f"bench-sentinel-{at}"))
+        stack.enter_context(
+            SentinelProcess(command, statements, "--sentinel", name=f"bench-sentinel-{at}")
+        )
         for at in range(SENTINELS)
     ]
 
@@ -139,7 +164,7 @@ def _view(document: dict[str, Any]) -> Iterator[psutil.Process]:
 
 def _measure_share(processes: Sequence[psutil.Process], seconds: float) -> float:
     """Return how much of a core the processes use together, in percent, when they are at rest."""
-    time.sleep(SETTLING)
+    time.sleep(seconds / 3)  # a new cluster gossips more, and its sentinels are still meeting
     started, before = time.perf_counter(), _add_up(processes)
     time.sleep(seconds)
     return (_add_up(processes) - before) / (time.perf_counter() - started) * 100

@@ -17,17 +17,26 @@ from typing import Final
 
 import hiredis
 
+from bench.benchmark import (
+    benchmark,
+    count_option,
+    rounds_option,
+    seconds_option,
+)
 from bench.crowd import SPARE_FILES, Crowd, allow_files
-from bench.duel import Duel
-from bench.load import NAMES, Commands
+from bench.load import NAMES
+from bench.programs import Commands, Servers
+from bench.results import (
+    Measurement,
+    Table,
+    max_ratio,
+)
 from bench.rounds import column_medians
 from sentrio.testing import Cluster, ServerProcess
 from tests.wire import Client, encode
 
 LIMIT: Final = 1.5  # of Redis's processor time
-CROWDS: Final = (10, 10_000)
 RANGES: Final = (2, 4096)
-SHARE: Final = 10  # a figure is measured for a round's length divided by this
 TURNS: Final = 8
 MIN_CALLS: Final = 5
 
@@ -37,22 +46,18 @@ class Query:
     """A request to measure.
 
     ``per_client``: the reply has a part for each client, and the figure is the cost of one part.
-    ``instead`` is sent to servers that do not have the command. ``first`` is sent together with the
-    request, and its cost is included.
+    ``first`` is sent together with the request, and its cost is included.
     """
 
     words: tuple[str, ...]
     per_client: bool = False
-    instead: tuple[str, ...] = ()
     first: tuple[str, ...] = ()
 
     @property
     def name(self) -> str:
         """The label in the report."""
         name = " ".join(self.words) + (", per client" if self.per_client else "")
-        if self.first:
-            name = f"{' '.join(self.first)} and {name}"
-        return f"{name} (7.0: {' '.join(self.instead)})" if self.instead else name
+        return f"{' '.join(self.first)} and {name}" if self.first else name
 
 
 QUERIES: Final = (
@@ -65,7 +70,7 @@ QUERIES: Final = (
     Query(("CLIENT", "LIST"), per_client=True),
     Query(("CLIENT", "INFO")),
     Query(("CLIENT", "ID")),
-    Query(("CLIENT", "SETINFO", "LIB-NAME", "bench"), instead=("CLIENT", "SETNAME", "bench")),
+    Query(("CLIENT", "SETINFO", "LIB-NAME", "bench")),
     Query(("HELLO", "3")),
     Query(("COMMAND",)),
     Query(("COMMAND", "COUNT")),
@@ -113,9 +118,6 @@ class Poller:
         """Return the server's processor time per call, in µs. Takes about ``seconds``."""
         request = encode(query.words)
         reply = self._ask(request)
-        if isinstance(reply, hiredis.ReplyError) and query.instead:
-            request = encode(query.instead)
-            reply = self._ask(request)
         if isinstance(reply, hiredis.ReplyError):
             raise RuntimeError(f"{query.name} failed: {reply}")
         if query.first:
@@ -155,21 +157,25 @@ class Poller:
                     return reply
 
 
-def examine_introspection(
-    ours: list[str], theirs: list[str], rounds: int, seconds: float
-) -> list[Duel]:
-    """Return all figures. Each round has new processes, and the servers take turns within it."""
-    commands = ours, theirs
-    share = seconds / SHARE
-    duels: list[Duel] = []
-    for count in CROWDS:
+@benchmark(
+    count_option("--clients", 10_000, 100, "Idle clients in the crowded setup."),
+    rounds_option(3),
+    seconds_option(0.25, "How long each command is measured in a round."),
+)
+def run(servers: Servers, clients: int, rounds: int, seconds: float) -> Iterator[Table]:
+    """Commands that report on a server, such as INFO.
+
+    One request is sent at a time, so a figure is the server's whole processor time for a call,
+    including reading the request and sending the reply. All other clients are idle. A cluster has
+    two masters, whose ranges of slots alternate. Figures are medians of rounds with new processes.
+    """
+    for count in (10, clients):
         allow_files(count + 2 * SPARE_FILES)
-        figures = [_ask_crowded(commands, count, share) for _ in range(rounds)]
-        duels += _summarize(QUERIES, f"{count:,} clients", figures)
+        figures = [_ask_crowded(servers.pair, count, seconds) for _ in range(rounds)]
+        yield Table(f"{count:,} clients", _summarize(QUERIES, figures))
     for ranges in RANGES:
-        figures = [_ask_cluster(commands, ranges, share) for _ in range(rounds)]
-        duels += _summarize(CLUSTER_QUERIES, f"{ranges:,} ranges of slots", figures)
-    return duels
+        figures = [_ask_cluster(servers.pair, ranges, seconds) for _ in range(rounds)]
+        yield Table(f"{ranges:,} ranges of slots", _summarize(CLUSTER_QUERIES, figures))
 
 
 # The results of a round: a pair of figures for each query.
@@ -217,9 +223,9 @@ def _take_turns(
     theirs.close()
 
 
-def _summarize(queries: Iterable[Query], setting: str, figures: list[Round]) -> list[Duel]:
-    duels: list[Duel] = []
+def _summarize(queries: Iterable[Query], figures: list[Round]) -> list[Measurement]:
+    rows: list[Measurement] = []
     for query, pairs in zip(queries, zip(*figures, strict=True), strict=True):
         ours, theirs = column_medians(pairs)
-        duels.append(Duel(f"{query.name}, {setting}", "µs", ours, theirs, LIMIT))
-    return duels
+        rows.append(Measurement(query.name, "µs", ours, theirs, max_ratio(LIMIT)))
+    return rows

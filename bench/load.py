@@ -1,6 +1,6 @@
 """Throughput, latency and processor time, measured with redis-benchmark.
 
-The two servers take turns, so that other load on the machine affects both. The speed of a shared
+The servers take turns, so that other load on the machine affects all alike. The speed of a shared
 machine may halve within a second, so a round can be cut into slices, which alternate. The number
 of requests in a round is chosen to reach the requested duration. redis-benchmark and the server
 each use one core: on a machine with a single core the figures mean little.
@@ -9,30 +9,28 @@ each use one core: on a machine with a single core the figures mean little.
 from __future__ import annotations
 
 import csv
-import shutil
 import statistics
 import subprocess
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
-from dataclasses import asdict, astuple, dataclass
-from typing import Any, Final, Protocol
+from contextlib import ExitStack, contextmanager
+from dataclasses import astuple, dataclass
+from typing import Final, Protocol
 
 import psutil
 
-from bench.rounds import column_medians
+from bench.programs import find_program
+from bench.results import (
+    Measurement,
+    Target,
+)
+from bench.rounds import column_medians, run_rounds
 from sentrio.testing import ServerProcess
 from tests.wire import Client, Error
 
-Commands = tuple[list[str], list[str]]
-"""The commands that start our server and theirs."""
-
 NAMES: Final = ("bench-ours", "bench")
 KEYSPACE: Final = 100_000
-MAX_PRELOADED: Final = 1_000_000
 CALIBRATION: Final = 5_000
-LARGE_SIZE: Final = 65_536
-LARGE_KEYS: Final = 1_000
 # The length of a slice, and the least for each client, which has to connect again for each.
 SLICE_SECONDS: Final = 0.15
 CLIENT_SECONDS: Final = 0.002
@@ -45,78 +43,29 @@ class Setting:
     name: str
     clients: int
     pipeline: int
-    target: float  # requests/s, ours / theirs
-
-    def with_name(self, name: str, target: float) -> Setting:
-        """Return a copy with another name and target."""
-        return Setting(name, self.clients, self.pipeline, target)
 
     def count_slices(self, seconds: float) -> int:
         """Return into how many slices a round of that length can be cut."""
         return max(1, round(seconds / max(SLICE_SECONDS, self.clients * CLIENT_SECONDS)))
 
 
-SETTINGS: Final = (
-    Setting("50 clients", 50, 1, 0.95),
-    Setting("1 client", 1, 1, 0.80),
-    Setting("500 clients", 500, 1, 0.90),
-    Setting("50 clients, pipeline 16", 50, 16, 0.35),
-)
-# The targets beside newer servers, by the name of the setting.
-NEWER_TARGETS: Final = {
-    "50 clients": 1.0,
-    "1 client": 0.95,
-    "500 clients": 1.0,
-    "50 clients, pipeline 16": 1.0,
-}
+ONE_CLIENT: Final = Setting("1 client", 1, 1)
+FIFTY_CLIENTS: Final = Setting("50 clients", 50, 1)
+PIPELINED: Final = Setting("50 clients, pipelines of 16", 50, 16)
 
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """A test of redis-benchmark, and the data that it needs.
-
-    ``preload`` stores the data for a number of requests, and returns how many requests these
-    suffice for. ``settings`` names those that the workload makes sense in; None: all.
-    """
+    """A test of redis-benchmark. ``preload`` stores the data that it needs."""
 
     name: str
     arguments: list[str]
-    preload: Callable[[Client, int], int] | None = None
-    settings: Sequence[str] | None = None
+    preload: Callable[[Client], None] | None = None
 
 
-def _fill(client: Client, command: bytes, key: bytes, count: int) -> int:
-    """Add `count` elements, a thousand per command. Return `count`."""
-    for start in range(0, count, 1000):
-        elements = [b"element:%012d" % n for n in range(start, min(start + 1000, count))]
-        must(client(command, key, *elements))
-    return count
-
-
-def _fill_list(client: Client, count: int) -> int:
-    return _fill(client, b"RPUSH", b"mylist", min(count, MAX_PRELOADED))
-
-
-def _fill_short_list(client: Client, count: int) -> int:
-    must(client(b"RPUSH", b"mylist", *[b"xxx"] * 1000))
-    return count
-
-
-def _fill_set(client: Client, count: int) -> int:
-    return _fill(client, b"SADD", b"myset", min(count, MAX_PRELOADED))
-
-
-def fill_strings(client: Client, count: int) -> int:
-    for start in range(0, KEYSPACE, 1000):
-        pairs = [word for n in range(start, start + 1000) for word in (b"key:%012d" % n, b"xxx")]
-        must(client(b"MSET", *pairs))
-    return count
-
-
-def _fill_large_strings(client: Client, count: int) -> int:
-    for number in range(LARGE_KEYS):
-        must(client(b"SET", b"key:%012d" % number, b"x" * LARGE_SIZE))
-    return count
+def fill_strings(client: Client) -> None:
+    """Store all keys that redis-benchmark may request."""
+    client.send_all([b"SET", b"key:%012d" % n, b"xxx"] for n in range(KEYSPACE))
 
 
 def settle(client: Client) -> None:
@@ -133,23 +82,8 @@ def must(reply: object) -> None:
         raise RuntimeError(f"a request was refused: {reply.text!r}")
 
 
-_LARGE: Final = ("-d", str(LARGE_SIZE), "-r", str(LARGE_KEYS))
-WORKLOADS: Final = (
-    Workload("SET", ["-t", "set"]),
-    Workload("GET", ["-t", "get"], fill_strings),
-    Workload("INCR", ["-t", "incr"]),
-    Workload("LPUSH", ["-t", "lpush"]),
-    Workload("RPOP", ["-t", "rpop"], _fill_list),
-    Workload("SADD", ["-t", "sadd"]),
-    Workload("HSET", ["-t", "hset"]),
-    Workload("ZADD", ["-t", "zadd"]),
-    Workload("SPOP", ["-t", "spop"], _fill_set),
-    # redis-benchmark's own test of this name fills the list first, within the measurement.
-    Workload("LRANGE_100", ["lrange", "mylist", "0", "99"], _fill_short_list),
-    Workload("MSET", ["-t", "mset"]),
-    Workload("SET of 64 kB", ["-t", "set", *_LARGE], settings=["50 clients"]),
-    Workload("GET of 64 kB", ["-t", "get", *_LARGE], _fill_large_strings, ["50 clients"]),
-)
+SET: Final = Workload("SET", ["-t", "set"])
+GET: Final = Workload("GET", ["-t", "get"], fill_strings)
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,15 +94,6 @@ class Figures:
     p50: float  # ms
     p99: float  # ms
     cpu: float  # µs of the server's processor time per request
-
-    def followed_by(self, other: Figures) -> Figures:
-        """Return the figures of two requests, one after the other."""
-        return Figures(
-            rate=1 / (1 / self.rate + 1 / other.rate),
-            p50=self.p50 + other.p50,
-            p99=self.p99 + other.p99,
-            cpu=self.cpu + other.cpu,
-        )
 
     @staticmethod
     def join(slices: Sequence[Figures]) -> Figures:
@@ -184,30 +109,6 @@ class Figures:
     def median(rounds: Iterable[Figures]) -> Figures:
         """Return the median of each figure separately."""
         return Figures(*column_medians(map(astuple, rounds)))
-
-
-@dataclass(frozen=True, slots=True)
-class Comparison:
-    """The figures of both servers for one workload and setting."""
-
-    workload: str
-    setting: Setting
-    ours: Figures
-    theirs: Figures
-
-    @property
-    def ratio(self) -> float:
-        """Our requests/s divided by Redis's."""
-        return self.ours.rate / self.theirs.rate
-
-    @property
-    def reached(self) -> bool:
-        """True if the target is reached."""
-        return self.ratio >= self.setting.target
-
-    def as_dict(self) -> dict[str, Any]:
-        """Return the comparison for JSON."""
-        return {**asdict(self), "ratio": self.ratio, "reached": self.reached}
 
 
 class Listener(Protocol):
@@ -229,10 +130,11 @@ class Contender:
         self.options: list[str] = []
 
     def calibrate(self, workload: Workload, setting: Setting, seconds: float) -> int:
-        """Return how many requests take about ``seconds``."""
+        """Store the workload's data, and return how many requests take about ``seconds``."""
+        self.prepare(workload)
         count = CALIBRATION
         while True:
-            rate = self.run(workload, setting, count).rate
+            rate = self.send(workload, setting, count).rate
             # In a short run, connecting takes most of the time.
             if count / rate >= seconds / 4:
                 return int(rate * seconds)
@@ -246,18 +148,13 @@ class Contender:
         """
         self.server.restart()
 
-    def run(self, workload: Workload, setting: Setting, count: int) -> Figures:
-        """Run one round on an empty server."""
-        return self.send(workload, setting, self.prepare(workload, count))
-
-    def prepare(self, workload: Workload, count: int) -> int:
-        """Replace the data by the workload's. Return for how many of the requests they suffice."""
+    def prepare(self, workload: Workload) -> None:
+        """Replace the data by the workload's."""
         with Client(self.server, timeout=120.0) as client:
             must(client("FLUSHALL"))
             settle(client)
             if workload.preload is not None:
-                count = min(count, workload.preload(client, count))
-        return count
+                workload.preload(client)
 
     def send(self, workload: Workload, setting: Setting, count: int) -> Figures:
         """Send ``count`` requests, and return their figures."""
@@ -280,15 +177,12 @@ def send_load(
 
 
 @contextmanager
-def start_contenders(
-    ours: list[str], theirs: list[str], *directives: str
-) -> Iterator[tuple[Contender, Contender]]:
-    """Run our server and theirs with the same directives."""
-    with (
-        ServerProcess(ours, *directives, name=NAMES[0]) as our_server,
-        ServerProcess(theirs, *directives, name=NAMES[1]) as their_server,
-    ):
-        yield Contender(our_server), Contender(their_server)
+def start_contenders(commands: Iterable[list[str]], *directives: str) -> Iterator[list[Contender]]:
+    """Run a server for each command, with the same directives."""
+    with ExitStack() as stack:
+        yield [
+            Contender(stack.enter_context(ServerProcess(each, *directives))) for each in commands
+        ]
 
 
 def processor_seconds(servers: Sequence[Listener]) -> float:
@@ -297,25 +191,20 @@ def processor_seconds(servers: Sequence[Listener]) -> float:
     return float(sum(each.user + each.system for each in times))
 
 
-def _program() -> str:
-    program = shutil.which("redis-benchmark")
-    if program is None:
-        raise RuntimeError("redis-benchmark is needed (Debian: apt-get install redis-tools)")
-    return program
-
-
 def start_load(port: int, arguments: list[str], clients: int, keys: int) -> subprocess.Popen[bytes]:
     """Start a background load, which ends by itself after five million requests."""
     words = ["-p", str(port), "-n", "5000000", "-r", str(keys), "-c", str(clients), "-q"]
     return subprocess.Popen(
-        [_program(), *words, *arguments], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+        [find_program("redis-benchmark"), *words, *arguments],
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
     )
 
 
 def _benchmark(
     port: int, workload: Workload, setting: Setting, count: int, options: Sequence[str]
 ) -> dict[str, str]:
-    program = _program()
+    program = find_program("redis-benchmark")
     arguments = ["-p", str(port), *options, "-n", str(count), "-r", str(KEYSPACE), "--csv"]
     arguments += ["-c", str(setting.clients), "-P", str(setting.pipeline), *workload.arguments]
     done = subprocess.run(
@@ -333,35 +222,40 @@ def measure(
     setting: Setting,
     rounds: int,
     seconds: float,
-    slices: int = 1,
 ) -> list[Figures]:
     """Measure servers in turns, with new processes in each round. Return the medians of each."""
-    counts = [each.calibrate(workload, setting, seconds) for each in contenders]
-    figures: list[list[Figures]] = [[] for _ in contenders]
+    slices = setting.count_slices(seconds)
+    # redis-benchmark sends at least one pipeline from each client.
+    min_count = setting.clients * setting.pipeline
+    counts = {
+        each: max(each.calibrate(workload, setting, seconds) // slices, min_count)
+        for each in contenders
+    }
+
+    def send_slice(each: Contender) -> Figures:
+        return each.send(workload, setting, counts[each])
+
+    found = []
     for _ in range(rounds):
-        parts: dict[Contender, list[Figures]] = {each: [] for each in contenders}
-        shares: dict[Contender, int] = {}
-        for _ in range(slices):
-            for each, count in zip(contenders, counts, strict=True):
-                if each not in shares:  # not earlier: a router and its node have the same data
-                    each.renew()
-                    each.run(workload, setting, count // 4)  # warm up and allocate memory
-                    shares[each] = each.prepare(workload, count) // slices
-                parts[each].append(each.send(workload, setting, shares[each]))
-        for each, found in zip(contenders, figures, strict=True):
-            found.append(Figures.join(parts[each]))
-    return [Figures.median(found) for found in figures]
+        for each in contenders:
+            each.renew()
+            each.prepare(workload)
+            each.send(workload, setting, counts[each] * max(1, slices // 4))  # to warm up
+        found.append(list(map(Figures.join, run_rounds(send_slice, contenders, slices))))
+    return [Figures.median(column) for column in zip(*found, strict=True)]
 
 
 def compare(
-    ours: Contender,
-    theirs: Contender,
-    workload: Workload,
-    setting: Setting,
-    rounds: int,
-    seconds: float,
-    slices: int = 1,
-) -> Comparison:
-    """Measure both servers in turns. Return the medians."""
-    figures = measure((ours, theirs), workload, setting, rounds, seconds, slices)
-    return Comparison(workload.name, setting, *figures)
+    name: str, figures: Sequence[Figures], target: Target | None = None
+) -> list[Measurement]:
+    """Return the rows for a load: the first figures beside the best of the others in each row.
+
+    ``target`` applies to the requests per second.
+    """
+    ours, *others = figures
+    return [
+        Measurement(name, "/s", ours.rate, max(each.rate for each in others), target),
+        Measurement(f"{name}: median latency", "ms", ours.p50, min(each.p50 for each in others)),
+        Measurement(f"{name}: 99th percentile", "ms", ours.p99, min(each.p99 for each in others)),
+        Measurement(f"{name}: processor time", "µs", ours.cpu, min(each.cpu for each in others)),
+    ]

@@ -1,4 +1,4 @@
-"""A description of the machine and the programs that were measured."""
+"""Describes the commit, the machine and the programs that are measured."""
 
 from __future__ import annotations
 
@@ -8,27 +8,34 @@ import platform
 import subprocess
 import tempfile
 from pathlib import Path
-from typing import Any
 
+from bench.programs import Servers
+from bench.results import Run
 from tests.installation import ROOT
 
 
-def describe(ours: list[str], *theirs: list[str]) -> dict[str, Any]:
-    """Return the date, the machine's cores, processor, memory and system, and all versions."""
-    return {
-        "date": dt.datetime.now(dt.UTC).strftime("%Y-%m-%d"),
-        "cores": os.cpu_count(),
-        "processor": _processor(),
-        "memory": f"{os.sysconf('SC_PAGE_SIZE') * os.sysconf('SC_PHYS_PAGES') / 2**30:.0f} GiB",
-        "system": f"{platform.system()} {platform.release()}",
-        "python": f"{platform.python_implementation()} {platform.python_version()}",
-        "commit": _output(["git", "-C", str(ROOT), "rev-parse", "--short", "HEAD"]),
-        "ours": _output([*ours, "--version"]),
-        "theirs": " and ".join(_output([*each, "--version"]) for each in theirs),
-    }
+def describe_run(servers: Servers) -> Run:
+    """Return a run without results. Changes in `docs/`, where results go, do not make it dirty."""
+    git = ["git", "-C", str(ROOT)]
+    memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+    return Run(
+        commit=_read_output(*git, "rev-parse", "--short=10", "HEAD"),
+        is_dirty=bool(_read_output(*git, "status", "--porcelain", "--", ":!docs")),
+        date=dt.datetime.now(dt.UTC).strftime("%Y-%m-%d"),
+        machine={
+            "cores": str(os.cpu_count()),
+            "processor": _name_processor(),
+            "memory": f"{memory / 2**30:.0f} GiB",
+            "system": f"{platform.system()} {platform.release().partition('-')[0]}",
+        },
+        versions={
+            name: _read_output(*command, "--version")
+            for name, command in zip(("Sentrio", "Redis", "Valkey"), servers, strict=True)
+        },
+    )
 
 
-def _processor() -> str:
+def _name_processor() -> str:
     info = Path("/proc/cpuinfo")
     if info.exists():
         for line in info.read_text().splitlines():
@@ -37,7 +44,7 @@ def _processor() -> str:
     return platform.processor() or platform.machine()
 
 
-def _output(command: list[str]) -> str:
+def _read_output(*command: str) -> str:
     try:
         done = subprocess.run(
             command,

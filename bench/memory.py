@@ -4,23 +4,35 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
-from dataclasses import asdict, dataclass
-from statistics import median
-from typing import Any, Final
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
 
 import psutil
 
-from bench.duel import Duel
+from bench.benchmark import (
+    benchmark,
+    count_option,
+    report_progress,
+    rounds_option,
+)
 from bench.load import must
+from bench.programs import BEST_PEER, Commands, Servers
+from bench.results import (
+    Measurement,
+    Table,
+    max_ratio,
+    max_value,
+)
+from bench.rounds import column_medians, run_rounds
 from sentrio.node.protocol.resp import encode_request
 from sentrio.testing import ServerProcess
 from tests.wire import Client
 
 PER_COMMAND: Final = 100
 COMMANDS_AT_ONCE: Final = 50
-ACCOUNTING_TOLERANCE: Final = 0.15
-EMPTY_TARGET: Final = 3.0  # times the memory of Redis
+MAX_ACCOUNTING_ERROR_PERCENT: Final = 15
+MAX_EMPTY_RATIO: Final = 3.0
 SETTLING_SECONDS: Final = 12.0  # until a server has released what only its start needed
 
 
@@ -76,6 +88,15 @@ def _list(start: int, end: int) -> list[bytes]:
     return [b"RPUSH", b"list", *[b"item:%08d" % n for n in range(start, end)]]
 
 
+def _entry(number: int, _: int) -> list[bytes]:
+    return [b"XADD", b"stream", b"*", b"field", b"value:%08d" % number]
+
+
+def _expiring_fields(start: int, end: int) -> list[bytes]:
+    fields = _hash(start, end)[2:]
+    return [b"HSETEX", b"hash", b"EX", b"100000", b"FIELDS", b"%d" % (end - start), *fields]
+
+
 def _member(number: int) -> bytes:
     return b"member:%08d" % number
 
@@ -92,55 +113,9 @@ SHAPES: Final = (
     Shape("string key, 16 + 16 B", 1.4, _pairs),
     Shape("hash of ten fields", 1.3, _profiles, at_once=1),
     *COLLECTIONS,
+    Shape("stream entry", 1.5, _entry, at_once=1),
+    Shape("hash field with an expiry", 1.5, _expiring_fields),
 )
-
-
-@dataclass(frozen=True, slots=True)
-class Growth:
-    """The growth of a server in bytes per element."""
-
-    rss: float
-    used: float  # as reported by the server: used_memory in INFO
-
-
-@dataclass(frozen=True, slots=True)
-class Weight:
-    """Both servers with the same elements."""
-
-    shape: str
-    target: float
-    ours: Growth
-    theirs: Growth
-
-    @property
-    def ratio(self) -> float:
-        """Our growth in resident memory divided by Redis's."""
-        return self.ours.rss / self.theirs.rss
-
-    @property
-    def reached(self) -> bool:
-        """True if the target is reached."""
-        return self.ratio <= self.target
-
-    @property
-    def accounting(self) -> float:
-        """The growth of our used_memory divided by that of our resident memory."""
-        return self.ours.used / self.ours.rss
-
-    @property
-    def accounted(self) -> bool:
-        """True if used_memory is accurate within the tolerance."""
-        return abs(self.accounting - 1) <= ACCOUNTING_TOLERANCE
-
-    def as_dict(self) -> dict[str, Any]:
-        """Return the figures for JSON."""
-        return {
-            **asdict(self),
-            "ratio": self.ratio,
-            "reached": self.reached,
-            "accounting": self.accounting,
-            "accounted": self.accounted,
-        }
 
 
 def _make_requests(shape: Shape, count: int) -> Iterator[list[bytes]]:
@@ -171,8 +146,8 @@ def _encode_batches(shape: Shape, count: int) -> list[list[bytes]]:
     ]
 
 
-def _grow(command: list[str], batches: list[list[bytes]], count: int) -> Growth:
-    """Start a server, add ``count`` elements, and return its growth."""
+def _grow(command: list[str], batches: list[list[bytes]], count: int) -> tuple[float, float]:
+    """Return a new server's growth in resident memory and `used_memory`, in bytes per element."""
     with ServerProcess(command, name="bench") as server, Client(server, timeout=300.0) as client:
         process = psutil.Process(server.pid)
         rss, used = process.memory_info().rss, used_memory(client)
@@ -180,34 +155,38 @@ def _grow(command: list[str], batches: list[list[bytes]], count: int) -> Growth:
             client.send_raw(b"".join(batch))
             for _ in batch:
                 must(client.read())
-        return Growth(
-            rss=(process.memory_info().rss - rss) / count,
-            used=(used_memory(client) - used) / count,
+        return (process.memory_info().rss - rss) / count, (used_memory(client) - used) / count
+
+
+@benchmark(
+    count_option("--elements", 1_000_000, 50_000, "Keys or elements of each kind."),
+    rounds_option(1),
+)
+def run(servers: Servers, elements: int, rounds: int) -> Iterator[Table]:
+    """Memory per key or element.
+
+    The figure is the growth in the resident memory of a new process, divided by the number of keys
+    or elements. Keys, members and values have about a dozen bytes each. The error of `used_memory`,
+    which `maxmemory` limits, is how far its growth is from that of the resident memory.
+    """
+    sizes, errors = [], []
+    for shape in SHAPES:
+        report_progress(shape.name)
+        grow = partial(_grow, batches=_encode_batches(shape, elements), count=elements)
+        (resident, used), *peers = map(column_medians, run_rounds(grow, servers, rounds))
+        best = min(each for each, _ in peers)
+        sizes.append(Measurement(shape.name, "B", resident, best, max_ratio(shape.target)))
+        error = abs(used / resident - 1) * 100
+        errors.append(
+            Measurement(shape.name, "%", error, None, max_value(MAX_ACCOUNTING_ERROR_PERCENT))
         )
+    yield Table("Bytes per key or element", sizes, theirs=BEST_PEER)
+    yield Table("Error of used_memory", errors, theirs="")
+    yield Table("Empty server", [_measure_empty(servers.pair)])
 
 
-def measure_memory(
-    ours: list[str], theirs: list[str], shape: Shape, count: int, rounds: int
-) -> Weight:
-    """Measure both servers one after the other, with new processes. Return the medians."""
-    batches = _encode_batches(shape, count)
-    pair = []
-    for command in (ours, theirs):
-        found = [_grow(command, batches, count) for _ in range(rounds)]
-        pair.append(Growth(median(each.rss for each in found), median(each.used for each in found)))
-    return Weight(shape.name, shape.target, *pair)
-
-
-def measure_empty_memory(ours: list[str], theirs: list[str], rounds: int) -> Duel:
-    """Return the resident memory of both servers without data: medians of as many processes."""
-    with ExitStack() as stack:
-        kinds = [
-            [stack.enter_context(ServerProcess(command, name="bench")) for _ in range(rounds)]
-            for command in (ours, theirs)
-        ]
+def _measure_empty(commands: Commands) -> Measurement:
+    with ServerProcess(commands[0]) as ours, ServerProcess(commands[1]) as theirs:
         time.sleep(SETTLING_SECONDS)
-        pair = [
-            median(psutil.Process(server.pid).memory_info().rss / 2**20 for server in servers)
-            for servers in kinds
-        ]
-    return Duel("resident memory of an empty server", "MiB", pair[0], pair[1], EMPTY_TARGET)
+        sizes = [psutil.Process(each.pid).memory_info().rss / 2**20 for each in (ours, theirs)]
+    return Measurement("resident memory", "MiB", sizes[0], sizes[1], max_ratio(MAX_EMPTY_RATIO))

@@ -1,51 +1,40 @@
-"""Replication of both servers, side by side.
-
-Measures the duration of a full resync, the cost of two replicas for their master, and how fast a
-replica applies a stream of writes. :class:`ScriptedMaster` sends the stream as fast as the replica
-reads it, so the replica is the bottleneck.
-"""
+"""Full resyncs, the lag of a replica, and how fast it applies writes."""
 
 from __future__ import annotations
 
 import random
 import socket
-import statistics
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
 from typing import BinaryIO, Final
 
-import psutil
-
 from bench.age import RATE, measure_age
-from bench.duel import Duel
+from bench.benchmark import (
+    benchmark,
+    count_option,
+    rounds_option,
+)
 from bench.durability import small_strings
 from bench.load import (
     KEYSPACE,
-    SETTINGS,
-    WORKLOADS,
-    Commands,
-    Comparison,
-    Contender,
-    Figures,
-    Setting,
-    Workload,
-    compare,
     processor_seconds,
+)
+from bench.programs import Commands, Servers
+from bench.results import (
+    Measurement,
+    Table,
+    max_ratio,
+    min_ratio,
 )
 from bench.rounds import column_medians, measure_medians, run_rounds
 from sentrio.node.client.info import parse_info
-from sentrio.testing import ServerProcess, wait_until
+from sentrio.testing import ServerProcess
 from sentrio.testing.waiting import poll
 from tests.wire import Client, encode
 
 TIMEOUT: Final = 600.0
 POLL_SECONDS: Final = 0.005
-REPLICAS: Final = 2
-LAST: Final = 19  # the niceness of replicas that yield
-WRITES: Final = ("SET", "LPUSH")
 SLOWER: Final = 1.2  # times the duration of Redis's full resync, and the age of its replicas' data
-WITH_REPLICAS: Final = 0.90  # of a Redis master's requests/s
 APPLIED: Final = 0.35  # of a Redis replica's requests/s
 
 MASTER: Final = ("--repl-diskless-sync-delay", "0", "--save", "")
@@ -53,32 +42,34 @@ MASTER: Final = ("--repl-diskless-sync-delay", "0", "--save", "")
 NOTHING: Final = b"REDIS0009\xff" + bytes(8)
 
 
-def examine_replicated_writes(
-    ours: list[str], theirs: list[str], keys: int, rounds: int, seconds: float
-) -> tuple[list[Duel], list[Comparison]]:
-    """Return the cost of writes with replicas. ``keys`` is the number of writes in a stream."""
-    commands = ours, theirs
-    found, costs = _throughput(commands, rounds, seconds)
-    return _apply(commands, keys, rounds) + costs, found
+@benchmark(
+    count_option("--keys", 1_000_000, 20_000, "Keys in a resync, and writes in a stream."),
+    rounds_option(3),
+)
+def run(servers: Servers, keys: int, rounds: int) -> Iterator[Table]:
+    """Full resyncs, and how quickly a replica follows its master.
 
-
-# --- how soon a replica has the data --------------------------------------------------------------
-
-
-def examine_replicas(ours: list[str], theirs: list[str], keys: int, rounds: int) -> list[Duel]:
-    """Return the duration of full resyncs of ``keys`` keys, and the age of a replica's data."""
-    commands = ours, theirs
-    age = measure_medians(_measure_age, commands, rounds)
-    what = f"age of the data on a replica at {RATE:,} writes/s"
-    return [*_synchronize(commands, keys, rounds), Duel(what, "ms", age[0], age[1], SLOWER)]
+    A full resync is timed from REPLICAOF until the link is up, with a new replica each time. The
+    age of the data is that of what a client reads from a replica while another one writes to its
+    master. To measure how fast a replica applies writes, a scripted master sends SETs as fast as
+    the replica reads them. There is no persistence, and figures are medians of the rounds.
+    """
+    yield Table(f"Full resync of {keys:,} small strings", _synchronize(servers.pair, keys, rounds))
+    ours, theirs = measure_medians(_measure_age, servers.pair, rounds)
+    age = Measurement(
+        f"age of the data at {RATE:,} writes/s", "ms", ours, theirs, max_ratio(SLOWER)
+    )
+    yield Table("Following a master", [age, *_apply(servers.pair, keys, rounds)])
 
 
 def _measure_age(command: list[str]) -> float:
-    with _leader(command, command, 1, yielding=False) as leader:
-        return measure_age(leader.server, leader.replicas[0])
+    with ServerProcess(command, *MASTER) as master, ServerProcess(command) as replica:
+        replica.call("REPLICAOF", *master.address)
+        replica.wait_until_synchronized()
+        return measure_age(master, replica)
 
 
-def _synchronize(commands: Commands, keys: int, rounds: int) -> list[Duel]:
+def _synchronize(commands: Commands, keys: int, rounds: int) -> list[Measurement]:
     """Measure full resyncs between servers of the same kind and of different kinds."""
     ours, theirs = commands
     with (
@@ -90,9 +81,11 @@ def _synchronize(commands: Commands, keys: int, rounds: int) -> list[Duel]:
                 client.send_all(small_strings(keys))
         pairs = [(replica, master) for master in (our_master, their_master) for replica in commands]
         *each, redis = measure_medians(lambda pair: _follow(*pair, keys), pairs, rounds)
-    what = f"full sync of {keys:,} small strings"
-    names = (what, f"{what}, our master, their replica", f"{what}, their master, our replica")
-    return [Duel(name, "s", taken, redis, SLOWER) for name, taken in zip(names, each, strict=True)]
+    names = ("the same kind", "Sentrio master, Redis replica", "Redis master, Sentrio replica")
+    return [
+        Measurement(name, "s", taken, redis, max_ratio(SLOWER))
+        for name, taken in zip(names, each, strict=True)
+    ]
 
 
 def _follow(command: list[str], master: ServerProcess, keys: int) -> float:
@@ -110,9 +103,6 @@ def _follow(command: list[str], master: ServerProcess, keys: int) -> float:
         if client("DBSIZE") != keys:
             raise RuntimeError("the replica lacks data")
         return taken
-
-
-# --- a replica that applies a stream --------------------------------------------------------------
 
 
 class ScriptedMaster:
@@ -177,7 +167,7 @@ def _read_requests(file: BinaryIO) -> Iterator[list[bytes]]:
             yield words
 
 
-def _apply(commands: Commands, count: int, rounds: int) -> list[Duel]:
+def _apply(commands: Commands, count: int, rounds: int) -> list[Measurement]:
     """Send the same SETs to a replica of each kind."""
     draw = random.Random(4)
     requests = [
@@ -195,116 +185,7 @@ def _apply(commands: Commands, count: int, rounds: int) -> list[Duel]:
         return count / taken, spent / count * 1e6
 
     ours, theirs = map(column_medians, run_rounds(measure, commands, rounds))
-    what = f"a replica applies {count:,} SETs"
     return [
-        Duel(what, "/s", ours[0], theirs[0], APPLIED, least=True),
-        Duel(f"{what}: CPU per SET", "µs", ours[1], theirs[1]),
+        Measurement("SETs applied", "/s", ours[0], theirs[0], min_ratio(APPLIED)),
+        Measurement("processor time per SET", "µs", ours[1], theirs[1]),
     ]
-
-
-# --- a master with replicas -----------------------------------------------------------------------
-
-
-class Leader(Contender):
-    """A master with replicas, which have time to catch up after each round.
-
-    With ``yielding``, the replicas get only the processor time that master and load leave. This
-    measures the master as if the replicas had machines of their own.
-
-    ``costs`` has the processor time of one replica per request, in µs, for each run. Every second
-    run counts; the one before it is to warm up.
-    """
-
-    def __init__(
-        self, server: ServerProcess, replicas: list[ServerProcess], yielding: bool
-    ) -> None:
-        super().__init__(server)
-        self.replicas = replicas
-        self.yielding = yielding
-        self.costs: list[float] = []
-
-    def renew(self) -> None:
-        super().renew()
-        for replica in self.replicas:
-            replica.restart()
-            replica.call("REPLICAOF", "127.0.0.1", self.server.port)
-        self.await_replicas()
-
-    def await_replicas(self) -> None:
-        """Wait until all replicas receive the stream."""
-        wait_until(lambda: _online(self.server) == len(self.replicas), "the replicas", TIMEOUT)
-        if self.yielding:
-            for replica in self.replicas:
-                psutil.Process(replica.pid).nice(LAST)
-
-    def send(self, workload: Workload, setting: Setting, count: int) -> Figures:
-        before = processor_seconds(self.replicas)
-        figures = super().send(workload, setting, count)
-        with Client(self.server, timeout=TIMEOUT) as client:
-            if self.replicas and client("WAIT", len(self.replicas), 0) != len(self.replicas):
-                raise RuntimeError("a replica has disconnected")
-        if self.replicas:
-            spent = processor_seconds(self.replicas) - before
-            self.costs.append(spent / len(self.replicas) / count * 1e6)
-        return figures
-
-
-@contextmanager
-def _leader(command: list[str], replica: list[str], count: int, yielding: bool) -> Iterator[Leader]:
-    """Start a master with ``count`` synchronized replicas."""
-    with ExitStack() as stack:
-        name = "bench-ours" if command is not replica else "bench"
-        master = stack.enter_context(ServerProcess(command, *MASTER, name=name))
-        replicas = []
-        for _ in range(count):
-            replicas.append(stack.enter_context(ServerProcess(replica, name="bench-replica")))
-            replicas[-1].call("REPLICAOF", "127.0.0.1", master.port)
-        leader = Leader(master, replicas, yielding)
-        leader.await_replicas()
-        yield leader
-
-
-def _online(master: ServerProcess) -> int:
-    """Return the number of replicas that receive the stream."""
-    return sum("state=online" in value for value in master.info("replication").values())
-
-
-def _throughput(
-    commands: Commands, rounds: int, seconds: float
-) -> tuple[list[Comparison], list[Duel]]:
-    """Measure writes of 50 clients, without and with replicas, and the cost of a replica."""
-    ours, theirs = commands
-    found: list[Comparison] = []
-    duels: list[Duel] = []
-    for name, count, our_replica, yielding, target in (
-        ("no replica", 0, ours, False, SETTINGS[0].target),
-        ("two replicas of Redis's that yield", REPLICAS, theirs, True, WITH_REPLICAS),
-        ("two replicas of its own kind that yield", REPLICAS, ours, True, WITH_REPLICAS),
-        ("two replicas of its own kind", REPLICAS, ours, False, WITH_REPLICAS),
-    ):
-        setting = SETTINGS[0].with_name(f"50 clients, {name}", target)
-        for workload in (each for each in WORKLOADS if each.name in WRITES):
-            with (
-                _leader(ours, our_replica, count, yielding) as leader,
-                _leader(theirs, theirs, count, yielding) as their_leader,
-            ):
-                found.append(compare(leader, their_leader, workload, setting, rounds, seconds))
-                if our_replica is ours and count and not yielding:
-                    pair = [
-                        statistics.median(each.costs[::-2][:rounds])
-                        for each in (leader, their_leader)
-                    ]
-                    what = f"CPU per {workload.name} on each of two replicas"
-                    duels.append(Duel(what, "µs", pair[0], pair[1]))
-    for workload_name in WRITES:
-        alone, *_, accompanied = (each for each in found if each.workload == workload_name)
-        pair = [
-            (more.cpu - less.cpu) / REPLICAS
-            for more, less in (
-                (accompanied.ours, alone.ours),
-                (accompanied.theirs, alone.theirs),
-            )
-        ]
-        what = f"CPU per {workload_name} and replica on the master"
-        duels.append(Duel(what, "µs", pair[0], pair[1]))
-    return found, duels

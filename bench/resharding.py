@@ -6,7 +6,6 @@ writes them. The servers take turns, so that other load on the machine affects a
 
 from __future__ import annotations
 
-import shutil
 import statistics
 import subprocess
 import tempfile
@@ -16,33 +15,31 @@ from contextlib import ExitStack
 from functools import partial
 from typing import Final, NamedTuple
 
-from bench.duel import Duel
-from bench.light_load import KEYS_EACH, PAUSE, LightLoad, find_tags, make_key
-from bench.pinger import Pinger
-from bench.shards import TIMEOUT
-from sentrio.cluster.operator.deployment.slot_jobs import VALKEY
-from sentrio.node.protocol.slots import SLOTS
-from sentrio.testing import Cluster, ClusterNode, ServerProcess, wait_until
-from tests.wire import Client, Error
-
-MAX_WAIT_MS: Final = 10.0
-
-# Ways to move slots, and the nodes between which they move.
-TOOL: Final = "`sentrio cluster reshard`"
-NODES: Final = "CLUSTER MIGRATESLOTS"
-REDIS: Final = "`redis-cli --cluster reshard` of Redis"
-VALKEY_NODES: Final = "that of Valkey"
-REDIS_TOOL: Final = "`redis-cli --cluster reshard`"
-OLD_WAY: Final = "`sentrio cluster reshard` of Redis's nodes"
-# Two of them side by side, the least part of the other's keys/s, and the longest wait in ms.
-PAIRS: Final = (
-    (TOOL, REDIS, 10.0, MAX_WAIT_MS),
-    (NODES, VALKEY_NODES, 0.7, MAX_WAIT_MS),
-    (REDIS_TOOL, REDIS, 0.5, None),
-    (OLD_WAY, REDIS, None, None),
+from bench.benchmark import (
+    benchmark,
+    count_option,
+    report_progress,
+    rounds_option,
 )
-WAIT: Final = "longest wait of a client meanwhile"
-NOISE: Final = "longest wait at an idle redis-server meanwhile"
+from bench.light_load import KEYS_EACH, PAUSE, LightLoad, find_tags, make_key
+from bench.load import must
+from bench.pinger import Pinger
+from bench.programs import Servers, find_program
+from bench.results import (
+    Measurement,
+    Table,
+    Target,
+    max_value,
+    min_ratio,
+)
+from bench.rounds import run_rounds
+from bench.shards import TIMEOUT
+from sentrio.cluster.operator.deployment.slot_jobs import REDIS, VALKEY, Dialect
+from sentrio.node.protocol.slots import SLOTS
+from sentrio.testing import SENTRIO, Cluster, ClusterNode, ServerProcess, wait_until
+from tests.wire import Client
+
+MAX_WAIT: Final = max_value(10)  # ms
 
 KEY_BY_KEY: Final = 10  # slots that move key by key are fewer by this factor
 RESHARD_SECONDS: Final = 300.0
@@ -96,65 +93,73 @@ class _Shards:
         return Figures(self.keys / seconds, load.longest, noise.longest)
 
 
-def examine_resharding(
-    commands: tuple[list[str], list[str], list[str]],
-    keys: int,
-    rounds: int,
-    tell: Callable[[str], object],
-) -> list[Duel]:
-    """Return the figures of moving ``keys`` keys whole, and a part of that key by key.
+@benchmark(
+    count_option("--keys", 1_000_000, 20_000, "Keys that move atomically, 100 in each slot."),
+    rounds_option(3),
+    needs=["redis-cli"],
+)
+def run(servers: Servers, keys: int, rounds: int) -> Iterator[Table]:
+    """How fast slots move, and how long clients wait meanwhile.
 
-    ``commands`` start our node, Redis's and Valkey's.
+    All keys move from one master to another, and back in the next round. Keys and values have a
+    dozen bytes each, and there is no persistence. Atomic migration is CLUSTER MIGRATESLOTS on
+    Sentrio and Valkey, and CLUSTER MIGRATION IMPORT on Redis. `redis-cli --cluster reshard` moves
+    key by key, so it gets a tenth of the keys. Rates are medians, and include the start of a tool.
+
+    Meanwhile, a client reads and writes the keys with pauses of 2 ms, and follows redirections. Its
+    slowest request in all rounds counts. Another client pings an idle Redis server, and its longest
+    wait shows how much delay the machine itself causes.
     """
-    ours, theirs, valkey = commands
-    many = keys // KEYS_EACH
+    many = min(max(keys // KEYS_EACH, KEY_BY_KEY), SLOTS - 3)
     few = many // KEY_BY_KEY
-    by_tool = _by_tool(ours)
-    found: dict[str, list[Figures]] = {}
     with ExitStack() as stack:
-        idle = stack.enter_context(ServerProcess(theirs, name="bench-idle"))
+        idle = stack.enter_context(ServerProcess(servers.redis, name="bench-idle"))
 
-        def start(command: list[str], slots: int, name: str) -> _Shards:
+        def start(command: list[str], slots: int) -> _Shards:
             # Each master keeps a slot: without any, it would become a replica.
             shares = (slots + 1, 1, SLOTS - slots - 2)
-            cluster = stack.enter_context(Cluster.of([command] * 3, name=name))
+            cluster = stack.enter_context(Cluster.of([command] * 3))
             return _Shards(cluster.form(shares).nodes, slots, idle)
 
-        node = start(ours, many, "bench-ours")
-        redis = start(theirs, few, "bench")
-        runs = (
-            (TOOL, node, by_tool),
-            (REDIS, redis, _by_redis_cli),
-            (NODES, node, _by_nodes),
-            (VALKEY_NODES, start(valkey, many, "bench-valkey"), _by_nodes),
-            (REDIS_TOOL, start(ours, few, "bench-few"), _by_redis_cli),
-            (OLD_WAY, redis, by_tool),
+        report_progress("filling the clusters")
+        node = start(servers.ours, many)
+        moves: Sequence[tuple[_Shards, Way]] = (
+            (node, partial(_by_nodes, VALKEY)),
+            (start(servers.valkey, many), partial(_by_nodes, VALKEY)),
+            (start(servers.redis, many), partial(_by_nodes, REDIS)),
+            (node, _by_tool),
+            (start(servers.ours, few), _by_redis_cli),
+            (start(servers.redis, few), _by_redis_cli),
         )
-        for _ in range(rounds):
-            for name, shards, way in runs:
-                figures = shards.move(way)
-                found.setdefault(name, []).append(figures)
-                tell(
-                    f"{name}: {figures.rate:,.0f} keys/s, longest wait {figures.wait:.1f} ms, "
-                    f"at an idle server {figures.noise:.1f} ms"
-                )
-    middle = {
-        name: Figures(
-            statistics.median(each.rate for each in moves),
-            max(each.wait for each in moves),
-            max(each.noise for each in moves),
-        )
-        for name, moves in found.items()
-    }
-    duels: list[Duel] = []
-    for one, other, least, longest in PAIRS:
-        mine, its = middle[one], middle[other]
-        duels += [
-            Duel(f"{one}, beside {other}", "keys/s", mine.rate, its.rate, least, least=True),
-            Duel(WAIT, "ms", mine.wait, its.wait, longest, absolute=True),
-            Duel(NOISE, "ms", mine.noise, its.noise),
-        ]
-    return duels
+        report_progress("moving slots")
+        found = run_rounds(lambda move: move[0].move(move[1]), moves, rounds)
+    ours, valkey, redis, tool, our_keys, their_keys = map(_summarize, found)
+    yield Table(
+        "Atomic migration and Valkey's", _compare(ours, valkey, 0.7, MAX_WAIT), theirs="Valkey"
+    )
+    yield Table("Atomic migration and Redis's", _compare(ours, redis, 0.7))
+    yield Table(
+        "Each server's own tool",
+        _compare(tool, their_keys, 10, MAX_WAIT),
+        "sentrio cluster reshard",
+        "redis-cli --cluster reshard",
+    )
+    yield Table("Key by key, with redis-cli", _compare(our_keys, their_keys, 0.5))
+
+
+def _summarize(moves: Sequence[Figures]) -> Figures:
+    rates, waits, noises = zip(*moves, strict=True)
+    return Figures(statistics.median(rates), max(waits), max(noises))
+
+
+def _compare(
+    ours: Figures, theirs: Figures, ratio: float, wait: Target | None = None
+) -> list[Measurement]:
+    return [
+        Measurement("keys moved", "/s", ours.rate, theirs.rate, min_ratio(ratio)),
+        Measurement("longest wait of a client", "ms", ours.wait, theirs.wait, wait),
+        Measurement("longest wait at an idle server", "ms", ours.noise, theirs.noise),
+    ]
 
 
 def _is_empty(member: ClusterNode) -> bool:
@@ -163,34 +168,26 @@ def _is_empty(member: ClusterNode) -> bool:
 
 def _by_redis_cli(source: ClusterNode, target: ClusterNode, slots: int) -> None:
     """Run ``redis-cli --cluster reshard``."""
-    program = shutil.which("redis-cli")
-    if program is None:
-        raise RuntimeError("redis-cli is needed (Debian: apt-get install redis-tools)")
+    program = find_program("redis-cli")
     words = ["--cluster", "reshard", f"127.0.0.1:{source.port}", "--cluster-yes"]
     words += ["--cluster-from", source.id, "--cluster-to", target.id]
     _run([program, *words, "--cluster-slots", str(slots)])
 
 
-def _by_nodes(source: ClusterNode, target: ClusterNode, slots: int) -> None:
-    """Send CLUSTER MIGRATESLOTS, and wait for its end."""
-    with Client(source, timeout=TIMEOUT) as client:
-        reply = client(*VALKEY.start_words(range(slots), target.id))
-        if isinstance(reply, Error):
-            raise RuntimeError(f"CLUSTER MIGRATESLOTS failed: {reply.text!r}")
-        while (job := VALKEY.parse(client(*VALKEY.listing))[0]).is_active:
+def _by_nodes(dialect: Dialect, source: ClusterNode, target: ClusterNode, slots: int) -> None:
+    """Start an atomic migration, and wait for its end."""
+    with Client(target if dialect.on_target else source, timeout=TIMEOUT) as client:
+        must(client(*dialect.start_words(range(slots), target.id)))
+        while (job := dialect.parse(client(*dialect.listing))[0]).is_active:
             time.sleep(POLL_SECONDS)
     if not job.has_succeeded:
-        raise RuntimeError(f"CLUSTER MIGRATESLOTS failed: {job.message}")
+        raise RuntimeError(f"The migration has failed: {job.message}")
 
 
-def _by_tool(node: list[str]) -> Way:
-    """Return the way of `sentrio cluster reshard`, which is installed with our node."""
-
-    def reshard(source: ClusterNode, target: ClusterNode, slots: int) -> None:
-        words = ["reshard", f"127.0.0.1:{source.port}", "--yes", "--slots", f"0-{slots - 1}"]
-        _run([*node[:-1], "cluster", *words, "--from", source.id, "--to", target.id])
-
-    return reshard
+def _by_tool(source: ClusterNode, target: ClusterNode, slots: int) -> None:
+    """Run ``sentrio cluster reshard``."""
+    words = ["reshard", f"127.0.0.1:{source.port}", "--yes", "--slots", f"0-{slots - 1}"]
+    _run([*SENTRIO, "cluster", *words, "--from", source.id, "--to", target.id])
 
 
 def _run(command: list[str]) -> None:

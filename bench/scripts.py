@@ -1,23 +1,32 @@
-"""Scripts: requests/s of EVALSHA, and of EVAL with scripts that the server does not know yet."""
+"""Scripts that do more work than those of :mod:`bench.cpu`."""
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable
+from collections.abc import Iterator
 from typing import Final
 
+from bench.benchmark import (
+    benchmark,
+    report_progress,
+    rounds_option,
+    seconds_option,
+)
 from bench.load import (
-    Comparison,
-    Setting,
+    FIFTY_CLIENTS,
     Workload,
     compare,
-    fill_strings,
+    measure,
     must,
     start_contenders,
 )
+from bench.programs import Servers
+from bench.results import (
+    Table,
+    min_ratio,
+)
 from tests.wire import Client
 
-GET: Final = "return redis.call('GET', KEYS[1])"
 LOOP: Final = "for i = 1, 1000 do redis.call('INCR', 'counter') end"
 # Encodes and decodes a document of 10 kB.
 DOCUMENT: Final = """
@@ -34,14 +43,10 @@ LINE: Final = "function library.convert_%d(value) return value and value.name or
 LINES: Final = "".join([LINE % (number, number) for number in range(650)])
 LONG: Final = f"local library = {{}} {LINES}return 1 -- "
 
-ALL_CLIENTS: Final = Setting("50 clients", 50, 1, 0.35)
-PIPELINE: Final = Setting("50 clients, pipeline 16", 50, 16, 0.40)
 
-
-def _prepare(client: Client, count: int) -> int:
-    for text in (GET, LOOP, JSON, MESSAGE_PACK):
+def _prepare(client: Client) -> None:
+    for text in (LOOP, JSON, MESSAGE_PACK):
         must(client("SCRIPT", "LOAD", text))
-    return fill_strings(client, count)
 
 
 def _call(name: str, text: str) -> Workload:
@@ -49,30 +54,26 @@ def _call(name: str, text: str) -> Workload:
     return Workload(name, ["evalsha", digest, "1", "key:__rand_int__"], _prepare)
 
 
-RACES: Final = (
-    (_call("EVALSHA with a GET", GET), ALL_CLIENTS.with_name("50 clients", 0.85)),
-    (_call("EVALSHA with a GET", GET), PIPELINE),
-    (_call("1,000 INCRs in a loop", LOOP), ALL_CLIENTS),
-    (_call("JSON document", JSON), ALL_CLIENTS),
-    (_call("MessagePack document", MESSAGE_PACK), ALL_CLIENTS),
-    (
-        Workload("first EVAL of 50 kB", ["eval", f"{LONG}__rand_int__", "0"]),
-        ALL_CLIENTS.with_name("50 clients", 0.33),
-    ),
+# With the least share of Redis's requests/s.
+WORKLOADS: Final = (
+    (_call("1,000 INCRs in a loop", LOOP), 0.35),
+    (_call("JSON document", JSON), 0.35),
+    (_call("MessagePack document", MESSAGE_PACK), 0.35),
+    (Workload("first EVAL of 50 kB", ["eval", f"{LONG}__rand_int__", "0"]), 0.33),
 )
 
 
-def examine_scripts(
-    ours: list[str],
-    theirs: list[str],
-    rounds: int,
-    seconds: float,
-    tell: Callable[[str], object],
-) -> list[Comparison]:
-    """Measure both servers in turns."""
-    found: list[Comparison] = []
-    with start_contenders(ours, theirs) as contenders:
-        for workload, setting in RACES:
-            found.append(compare(*contenders, workload, setting, rounds, seconds))
-            tell(f"{workload.name}, {setting.name}: {found[-1].ratio:.2f}")
-    return found
+@benchmark(rounds_option(3), seconds_option(2.5), needs=["redis-benchmark"])
+def run(servers: Servers, rounds: int, seconds: float) -> Iterator[Table]:
+    """Long scripts, JSON and MessagePack, and compiling a script.
+
+    redis-benchmark sends the requests from 50 clients. The documents have 100 objects and 10 kB. A
+    first EVAL has to compile its script, which differs in each request.
+    """
+    rows = []
+    with start_contenders(servers.pair) as contenders:
+        for workload, bound in WORKLOADS:
+            report_progress(workload.name)
+            figures = measure(contenders, workload, FIFTY_CLIENTS, rounds, seconds)
+            rows += compare(workload.name, figures, min_ratio(bound))
+    yield Table("Scripts", rows)

@@ -2,31 +2,18 @@
 
 from __future__ import annotations
 
-import time
 from typing import Final
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.node.protocol.slots import SLOTS
-from sentrio.testing import Cluster, ServerProcess
-from sentrio.testing.waiting import poll
-from tests.wire import Client, Error
+from sentrio.testing import Cluster
 
 TIMEOUT: Final = 120.0  # s; nodes that start at the same time share the cores
-POLL_SECONDS: Final = 0.005
 
 
 def find_key(shard: int) -> bytes:
     """Return a key of one of three shards."""
     return next(b"%d" % n for n in range(SLOTS) if key_slot(b"%d" % n) // (SLOTS // 3) == shard)
-
-
-def await_write(server: ServerProcess, key: bytes) -> float:
-    """Write a key until the server accepts it, and return `time.perf_counter()`."""
-    with Client(server) as client:
-        for _ in poll(TIMEOUT, POLL_SECONDS):
-            if not isinstance(client("SET", key, "written"), Error):
-                return time.perf_counter()
-    raise RuntimeError(f"{server.name} does not accept writes")
 
 
 class Pair:

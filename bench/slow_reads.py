@@ -8,19 +8,24 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from bench.duel import Duel
+from bench.benchmark import (
+    benchmark,
+    count_option,
+    report_progress,
+    rounds_option,
+)
 from bench.load import must, settle
 from bench.pinger import PAUSE, Waiter, measure
+from bench.programs import Servers
+from bench.results import (
+    Measurement,
+    Table,
+    max_ratio,
+    max_value,
+)
 from sentrio.testing import Cluster, RouterProcess, ServerProcess
 from tests.wire import Client, encode
 
-METHOD: Final = (
-    "`python -m bench --slow-reads` sends reads of ten million keys, or of five million elements, "
-    "to Redis 8, to our node, and to a router in front of it. The node is the only one of its "
-    "cluster. The time of a read ends with the last byte of its reply, which the client does not "
-    "parse. Meanwhile another client sends a SET every half millisecond, and its longest wait "
-    "counts. Each figure is the median of {rounds} rounds."
-)
 MAX_TIME_RATIO: Final = 1.5
 MAX_WAIT_MS: Final = 25.0
 MAX_WAIT_RATIO: Final = 1 / 50  # of Redis's, if that allows more
@@ -60,40 +65,44 @@ COLLECTIONS: Final = (
 )
 
 
-def examine_slow_reads(
-    ours: list[str],
-    theirs: list[str],
-    keys: int,
-    rounds: int,
-    tell: Callable[[str], object],
-    datasets: Sequence[Dataset] = (KEYS, *COLLECTIONS),
-) -> list[Duel]:
-    """Measure each read at both servers and the router. A collection has half of ``keys``."""
-    duels: list[Duel] = []
+@benchmark(
+    count_option(
+        "--keys", 2_000_000, 20_000, "Keys to read. A collection has half as many elements."
+    ),
+    rounds_option(1),
+)
+def run(servers: Servers, keys: int, rounds: int) -> Iterator[Table]:
+    """Reads such as KEYS, and how long other clients wait meanwhile.
+
+    Each read goes to Redis, to a Sentrio node that is the only one in its cluster, and to a router
+    in front of that node. It ends with the last byte of its reply, which the client does not parse.
+    Meanwhile, another client sends a SET every half millisecond, and its longest wait counts.
+    Figures are medians of the rounds.
+    """
+    times, waits = [], []
     with (
-        ServerProcess(theirs, "--save", "", name="bench-theirs") as peer,
-        Cluster.of([[*ours, "--save", ""]], name="bench-ours") as cluster,
-        RouterProcess(
-            cluster.form(1).nodes, command=[*ours[:-1], "router"], name="bench-router"
-        ) as router,
+        ServerProcess(servers.redis, "--save", "") as peer,
+        Cluster.of([[*servers.ours, "--save", ""]]) as cluster,
+        RouterProcess(cluster.form(1).nodes) as router,
     ):
-        for dataset in datasets:
+        for dataset in (KEYS, *COLLECTIONS):
             _fill((peer, cluster[0]), dataset, keys if dataset is KEYS else keys // 2)
             for read in dataset.reads:
+                report_progress(read)
                 their_time, their_wait = _measure(peer, read, rounds)
-                routes = [(cluster[0], ""), (router, ", through a router")]
+                limit = max_value(max(MAX_WAIT_MS, their_wait * MAX_WAIT_RATIO))
+                routes = [(cluster[0], ""), (router, ", routed")]
                 if "{b}" in read:
-                    routes = [(router, ", in two slots, through a router")]
+                    routes = [(router, ", two slots, routed")]
                 for server, route in routes:
                     taken, wait = _measure(server, read, rounds)
                     name = read.replace("{a}", "").replace("{b}", "") + route
-                    limit = max(MAX_WAIT_MS, their_wait * MAX_WAIT_RATIO)
-                    duels += [
-                        Duel(name, "ms", taken, their_time, MAX_TIME_RATIO),
-                        Duel(f"{name}: longest wait", "ms", wait, their_wait, limit, absolute=True),
-                    ]
-                    tell(f"{name}: {taken:.0f} ms ({their_time:.0f}), others wait {wait:.1f} ms")
-    return duels
+                    times.append(
+                        Measurement(name, "ms", taken, their_time, max_ratio(MAX_TIME_RATIO))
+                    )
+                    waits.append(Measurement(name, "ms", wait, their_wait, limit))
+    yield Table("Longest wait of another client", waits)
+    yield Table("Duration of the read", times)
 
 
 def _fill(servers: Sequence[ServerProcess], dataset: Dataset, count: int) -> None:

@@ -5,24 +5,31 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import asdict, dataclass
-from typing import Any, Final
+from typing import Final
 
 import psutil
 
+from bench.benchmark import (
+    benchmark,
+    count_option,
+)
 from bench.load import must, settle
 from bench.memory import COLLECTIONS, SHAPES, Shape, fill
 from bench.pinger import Pinger
+from bench.programs import Servers
+from bench.results import (
+    Measurement,
+    Table,
+    max_value,
+)
 from sentrio.testing import ServerProcess
 from tests.wire import Argument, Client, Error
 
 STRINGS: Final = SHAPES[0]
-RSS_LIMIT: Final = 3 * 2**30
+MAX_BYTES_PER_KEY: Final = 320
 COMMAND_LIMIT: Final = 10.0  # ms
 STALL_LIMIT: Final = 20.0  # ms
-BIG: Final = 1_000_000
 REPEATS: Final = 2000
-DEFAULT_KEYS: Final = 10_000_000
 
 # `{n}` is a different number in each call. No command here is O(N) in the number of keys.
 COMMANDS: Final = (
@@ -53,46 +60,32 @@ COMMANDS: Final = (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class Finding:
-    """A figure and its limit.
+@benchmark(
+    count_option(
+        "--keys", 10_000_000, 50_000, "Small strings. A large value has a tenth as many elements."
+    )
+)
+def run(servers: Servers, keys: int) -> Iterator[Table]:
+    """Pauses of a node that has millions of keys.
 
-    `noise` is the longest time that a client of an idle redis-server waited during the measurement.
-    The machine causes this delay, which is also part of `value`.
+    Each command is sent 2,000 times, one request at a time, and the slowest call counts. A stall is
+    the longest time that another client waits for PING. The second column has the longest such wait
+    at an idle Redis server during the same measurement: the delay that the machine itself causes.
     """
-
-    name: str
-    value: float
-    limit: float
-    unit: str
-    noise: float | None = None
-
-    @property
-    def reached(self) -> bool:
-        """True if the figure is within the limit."""
-        return self.value <= self.limit
-
-    def as_dict(self) -> dict[str, Any]:
-        """Return the figure for JSON."""
-        return {**asdict(self), "reached": self.reached}
-
-
-def examine(command: list[str], idle_command: list[str], keys: int) -> list[Finding]:
-    """Fill a server with ``keys`` small strings, then look for slow commands and pauses."""
     with (
-        ServerProcess(command, name="bench") as server,
-        ServerProcess(idle_command, name="bench-idle") as idle,
+        ServerProcess(servers.ours, name="bench") as server,
+        ServerProcess(servers.redis, name="bench-idle") as idle,
         Client(server, timeout=600.0) as client,
     ):
         bench = _Bench(server, idle, client)
         findings = _examine_keys(bench, keys)
         for shape in COLLECTIONS:
             for removing in ("DEL", "UNLINK"):
-                findings.append(_remove_big(bench, shape, removing))
+                findings.append(_remove_big(bench, shape, keys // 10, removing))
         with bench.watch("stall by FLUSHALL ASYNC") as found:
             must(client("FLUSHALL", "ASYNC"))
             settle(client)
-        return [*findings, *found]
+    yield Table("Pauses", [*findings, *found], theirs="Idle Redis")
 
 
 class _Bench:
@@ -104,25 +97,28 @@ class _Bench:
         self.client = client
 
     @contextmanager
-    def watch(self, name: str) -> Iterator[list[Finding]]:
+    def watch(self, name: str) -> Iterator[list[Measurement]]:
         """Measure how long other clients wait. The list has the finding when the context ends."""
-        findings: list[Finding] = []
+        findings: list[Measurement] = []
         with Pinger(self.idle) as noise, Pinger(self.server) as pinger:
             yield findings
-        findings.append(Finding(name, pinger.longest, STALL_LIMIT, "ms", noise.longest))
+        findings.append(
+            Measurement(name, "ms", pinger.longest, noise.longest, max_value(STALL_LIMIT))
+        )
 
 
-def _examine_keys(bench: _Bench, keys: int) -> list[Finding]:
+def _examine_keys(bench: _Bench, keys: int) -> list[Measurement]:
     client = bench.client
     with bench.watch("stall while loading") as findings:
         fill(client, STRINGS, keys)
     rss = psutil.Process(bench.server.pid).memory_info().rss
-    limit = RSS_LIMIT * keys / DEFAULT_KEYS
-    findings.append(Finding(f"RSS with {keys:,} keys", rss / 2**20, limit / 2**20, "MiB"))
+    limit = max_value(MAX_BYTES_PER_KEY * keys / 2**20)
+    findings.append(Measurement("resident memory", "MiB", rss / 2**20, None, limit))
     for text in COMMANDS:
         with Pinger(bench.idle) as noise:
             slowest = max(_timed(client, text, n * 7919 % keys) for n in range(REPEATS))
-        findings.append(Finding(f"slowest {text}", slowest, COMMAND_LIMIT, "ms", noise.longest))
+        target = max_value(COMMAND_LIMIT)
+        findings.append(Measurement(f"slowest {text}", "ms", slowest, noise.longest, target))
     return findings
 
 
@@ -139,11 +135,11 @@ def _timed(client: Client, text: str, number: int) -> float:
     return taken
 
 
-def _remove_big(bench: _Bench, shape: Shape, removing: str) -> Finding:
+def _remove_big(bench: _Bench, shape: Shape, count: int, removing: str) -> Measurement:
     client = bench.client
-    fill(client, shape, BIG)
+    fill(client, shape, count)
     key = shape.request(0, 1)[1]
-    with bench.watch(f"stall by {removing} of a value with a million × {shape.name}") as found:
+    with bench.watch(f"stall by {removing} of {count:,} {shape.name}s") as found:
         must(client(removing, key))
         settle(client)
     return found[0]

@@ -2,51 +2,76 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Iterator
 from typing import Final
 
-from bench.duel import Duel
+from bench.benchmark import (
+    benchmark,
+    report_progress,
+    rounds_option,
+    seconds_option,
+)
 from bench.exchanges import measure_exchanges
-from bench.load import Contender, Figures, Setting, Workload, fill_strings
+from bench.load import (
+    FIFTY_CLIENTS,
+    GET,
+    ONE_CLIENT,
+    PIPELINED,
+    SET,
+    Contender,
+    Figures,
+    Setting,
+    Workload,
+)
+from bench.programs import Servers
+from bench.results import (
+    Measurement,
+    Table,
+    max_ratio,
+    min_ratio,
+)
 from bench.rounds import measure_medians, run_rounds
 from sentrio.testing import SENTINEL, Sentinels, ServerProcess
 from tests.wire import encode
 
-ALL_CLIENTS: Final = Setting("50 clients", 50, 1, 0.70)
-PIPELINE: Final = Setting("50 clients, pipeline 16", 50, 16, 0.60)
-ONE_CLIENT: Final = Setting("1 client", 1, 1, 0.0)
+MIN_WRITE_RATIOS: Final = {FIFTY_CLIENTS: 0.7, PIPELINED: 0.6}
 MAX_LATENCY_FACTOR: Final = 2.5
 MAX_READ_COST: Final = 1.03  # processor time
 MIN_FACTOR_OVER_WAIT: Final = 1.3
-SET: Final = Workload("SET", ["-t", "set"])
-GET: Final = Workload("GET", ["-t", "get"], fill_strings)
 # Redis's replicas wait five seconds for a full resync otherwise.
 DIRECTIVES: Final = ("--repl-diskless-sync-delay", "0", "--appendonly", "no")
 
 
-def examine_sync_replication(
-    ours: list[str], theirs: list[str], rounds: int, seconds: float, tell: Callable[[str], object]
-) -> list[Duel]:
-    """Measure a master with one replica. ``theirs`` is the server that uses WAIT."""
-    duels: list[Duel] = []
-    with (
-        Sentinels.of([ours] * 2, *DIRECTIVES, sync_replication=True) as group,
-        Sentinels.of([theirs] * 2, *DIRECTIVES) as waiting,
-    ):
+@benchmark(rounds_option(5), seconds_option(0.5), needs=["redis-benchmark"])
+def run(servers: Servers, rounds: int, seconds: float) -> Iterator[Table]:
+    """The cost of synchronous replication.
+
+    A master has one replica and three sentinels, and no append-only file. First, `sync-replication`
+    is switched on and off on the same processes, under redis-benchmark. Then it is compared with a
+    Redis master and replica, to which the client sends `WAIT 1 0` after each SET; there, both
+    servers get their load from a client in Python. Figures are medians of the rounds.
+    """
+    with Sentinels.of([servers.ours] * 2, *DIRECTIVES, sync_replication=True) as group:
         group.form().monitor([SENTINEL] * 3, down_after_ms=60_000)
-        waiting.form()
-        for setting in (ALL_CLIENTS, PIPELINE, ONE_CLIENT):
-            tell(f"synchronous replication, {setting.name}")
+        rows = []
+        for setting in (FIFTY_CLIENTS, PIPELINED, ONE_CLIENT):
+            report_progress(setting.name)
             on, off = _measure_modes(group, SET, setting, rounds, seconds)
-            duels.append(_compare_writes(on, off, setting))
+            rows.append(_compare_writes(on, off, setting))
             on, off = _measure_modes(group, GET, setting, rounds, seconds)
-            name = f"processor time of GET with it and without, {setting.name}"
-            duels.append(Duel(name, "µs", on.cpu, off.cpu, MAX_READ_COST))
+            name = f"GET, {setting.name}: processor time"
+            rows.append(Measurement(name, "µs", on.cpu, off.cpu, max_ratio(MAX_READ_COST)))
+        yield Table("On and off", rows, "Synchronous", "Asynchronous")
+        report_progress("WAIT")
         _switch(group, is_on=True)
-        for setting in (ALL_CLIENTS, PIPELINE):
-            tell(f"WAIT, {setting.name}")
-            duels += _compare_with_wait(group.nodes[0], waiting.nodes[0], setting, rounds, seconds)
-    return duels
+        with Sentinels.of([servers.redis] * 2, *DIRECTIVES) as waiting:
+            masters = group.nodes[0], waiting.form().nodes[0]
+            rows = [
+                row
+                for setting in (FIFTY_CLIENTS, PIPELINED)
+                for row in _compare_with_wait(*masters, setting, rounds, seconds)
+            ]
+        yield Table("Compared with WAIT", rows, theirs="Redis with WAIT")
 
 
 def _switch(group: Sentinels, *, is_on: bool) -> None:
@@ -71,24 +96,24 @@ def _measure_modes(
     return [Figures.median(found) for found in run_rounds(measure, (True, False), rounds)]
 
 
-def _compare_writes(on: Figures, off: Figures, setting: Setting) -> Duel:
+def _compare_writes(on: Figures, off: Figures, setting: Setting) -> Measurement:
+    name = f"SET, {setting.name}"
     if setting is ONE_CLIENT:
-        name = "latency of SET with it and without, 1 client"
-        return Duel(name, "µs", 1e6 / on.rate, 1e6 / off.rate, MAX_LATENCY_FACTOR)
-    name = f"SET with it and without, {setting.name}"
-    return Duel(name, "/s", on.rate, off.rate, setting.target, least=True)
+        latencies = 1e6 / on.rate, 1e6 / off.rate
+        return Measurement(f"{name}: latency", "µs", *latencies, max_ratio(MAX_LATENCY_FACTOR))
+    return Measurement(name, "/s", on.rate, off.rate, min_ratio(MIN_WRITE_RATIOS[setting]))
 
 
 def _compare_with_wait(
     ours: ServerProcess, theirs: ServerProcess, setting: Setting, rounds: int, seconds: float
-) -> list[Duel]:
+) -> list[Measurement]:
     """Compare writes that a replica has confirmed, for both ways of sending WAIT."""
     write = (encode(["SET", "key", "xxx"]), b"+OK\r\n")
     wait = (encode(["WAIT", 1, 0]), b":1\r\n")
     together = (write[0] + wait[0], write[1] + wait[1])
-    loads = {"": (ours, [write]), "sent with the SET": (theirs, [together])}
+    loads = {"": (ours, [write]), "WAIT in the same pipeline": (theirs, [together])}
     if setting.pipeline == 1:
-        loads["sent after its reply"] = (theirs, [write, wait])
+        loads["WAIT after the reply"] = (theirs, [write, wait])
 
     def measure(name: str) -> float:
         server, steps = loads[name]
@@ -98,13 +123,8 @@ def _compare_with_wait(
 
     our_rate, *rates = measure_medians(measure, list(loads), rounds)
     return [
-        Duel(
-            f"SET with it, and with WAIT 1 {name}, {setting.name}",
-            "/s",
-            our_rate,
-            rate,
-            MIN_FACTOR_OVER_WAIT,
-            least=True,
+        Measurement(
+            f"SET, {setting.name}, {name}", "/s", our_rate, rate, min_ratio(MIN_FACTOR_OVER_WAIT)
         )
         for name, rate in zip(list(loads)[1:], rates, strict=True)
     ]

@@ -6,67 +6,69 @@ import socket
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
+from bench.benchmark import (
+    benchmark,
+    report_progress,
+    rounds_option,
+    seconds_option,
+)
 from bench.load import (
-    Comparison,
+    FIFTY_CLIENTS,
+    GET,
+    PIPELINED,
+    SET,
     Contender,
     Figures,
-    Setting,
-    Workload,
     compare,
-    fill_strings,
+    measure,
     processor_seconds,
+)
+from bench.programs import Servers
+from bench.results import (
+    Measurement,
+    Table,
+    min_ratio,
 )
 from bench.rounds import run_rounds
 from sentrio.testing import ServerProcess, free_port
 from tests.certificates import Certificates
 
-ALL_CLIENTS: Final = Setting("50 clients, TLS", 50, 1, 0.90)
-PIPELINE: Final = Setting("50 clients, pipeline 16, TLS", 50, 16, 0.70)
-NEW_CLIENTS: Final = Setting("4 clients that reconnect, TLS", 4, 1, 0.80)
+MIN_RATIOS: Final = {FIFTY_CLIENTS: 0.9, PIPELINED: 0.7}  # of Redis's requests/s
+MIN_CONNECTION_RATIO: Final = 0.8
 
-SET: Final = Workload("SET", ["-t", "set"])
-GET: Final = Workload("GET", ["-t", "get"], fill_strings)
-RACES: Final = (
-    (SET, ALL_CLIENTS),
-    (GET, ALL_CLIENTS),
-    (SET, PIPELINE),
-    (GET, PIPELINE),
-)
 # With TLS, redis-benchmark does not end if its clients reconnect, so this is measured here.
 CONNECTORS: Final = 4
 
 
-def examine_tls(
-    ours: list[str],
-    theirs: list[str],
-    rounds: int,
-    seconds: float,
-    tell: Callable[[str], object],
-) -> list[Comparison]:
-    """Measure both servers in turns, with the same certificates."""
-    found: list[Comparison] = []
-    with tempfile.TemporaryDirectory(prefix="bench-tls-") as folder:
-        certificates = Certificates(Path(folder))
+@benchmark(rounds_option(3), seconds_option(2.5), needs=["redis-benchmark"])
+def run(servers: Servers, rounds: int, seconds: float) -> Iterator[Table]:
+    """Requests and new connections over TLS.
+
+    Both servers use TLS 1.3 with the same certificates (ECDSA, P-256), and clients present
+    certificates. A new connection has a full handshake and one PING, and is then closed.
+    """
+    with ExitStack() as stack:
+        certificates = Certificates(Path(stack.enter_context(tempfile.TemporaryDirectory())))
         ports = free_port(), free_port()
-        with (
-            ServerProcess(
-                ours, *certificates.directives(ports[0]), name="bench-ours"
-            ) as our_server,
-            ServerProcess(theirs, *certificates.directives(ports[1]), name="bench") as their_server,
-        ):
-            contenders = Contender(our_server), Contender(their_server)
-            for contender, port in zip(contenders, ports, strict=True):
-                contender.options = ["-p", str(port), *certificates.options()]
-            for workload, setting in RACES:
-                found.append(compare(*contenders, workload, setting, rounds, seconds))
-                tell(f"{workload.name}, {setting.name}: {found[-1].ratio:.2f}")
-            found.append(_compare_connections(contenders, ports, certificates, rounds, seconds))
-            tell(f"new connections: {found[-1].ratio:.2f}")
-    return found
+        contenders = []
+        for command, port in zip(servers.pair, ports, strict=True):
+            server = stack.enter_context(ServerProcess(command, *certificates.directives(port)))
+            contenders.append(Contender(server))
+            contenders[-1].options = ["-p", str(port), *certificates.options()]
+        for setting, bound in MIN_RATIOS.items():
+            report_progress(setting.name)
+            rows = []
+            for workload in (SET, GET):
+                figures = measure(contenders, workload, setting, rounds, seconds)
+                rows += compare(workload.name, figures, min_ratio(bound))
+            yield Table(setting.name, rows)
+        rows = _compare_connections(contenders, ports, certificates, rounds, seconds)
+        yield Table(f"{CONNECTORS} clients that reconnect", rows)
 
 
 def _compare_connections(
@@ -75,8 +77,8 @@ def _compare_connections(
     certificates: Certificates,
     rounds: int,
     seconds: float,
-) -> Comparison:
-    def measure(side: int) -> Figures:
+) -> list[Measurement]:
+    def measure_side(side: int) -> Figures:
         contender = contenders[side]
         contender.renew()
         before = processor_seconds([contender.server])
@@ -89,8 +91,8 @@ def _compare_connections(
             cpu=spent / len(times) * 1e6,
         )
 
-    figures = run_rounds(measure, range(len(contenders)), rounds)
-    return Comparison("new connections", NEW_CLIENTS, *map(Figures.median, figures))
+    found = run_rounds(measure_side, range(len(contenders)), rounds)
+    return compare("connections", list(map(Figures.median, found)), min_ratio(MIN_CONNECTION_RATIO))
 
 
 def _connect(port: int, certificates: Certificates, seconds: float) -> list[float]:

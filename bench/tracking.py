@@ -2,46 +2,64 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
+from bench.benchmark import (
+    benchmark,
+    count_option,
+    report_progress,
+    rounds_option,
+)
 from bench.load import (
-    Comparison,
+    FIFTY_CLIENTS,
+    PIPELINED,
     Contender,
     Figures,
     Setting,
     Workload,
+    compare,
     fill_strings,
     start_contenders,
 )
+from bench.programs import Servers
+from bench.results import (
+    Table,
+    min_ratio,
+)
 from bench.rounds import run_rounds
 
-READS: Final = 10_000  # of each client
-CLIENTS: Final = 50
 TRACKING: Final = ["-3", "--enable-tracking"]
 
 WORKLOAD: Final = Workload("GET, tracked", [*TRACKING, "get", "key:__rand_int__"], fill_strings)
-SETTINGS: Final = (
-    Setting("50 clients", CLIENTS, 1, 0.85),
-    Setting("50 clients, pipeline 16", CLIENTS, 16, 0.35),
+MIN_RATIOS: Final = {FIFTY_CLIENTS: 0.85, PIPELINED: 0.35}  # of Redis's requests/s
+
+
+@benchmark(
+    count_option("--reads", 10_000, 500, "Keys that each client reads."),
+    rounds_option(3),
+    needs=["redis-benchmark"],
 )
+def run(servers: Servers, reads: int, rounds: int) -> Iterator[Table]:
+    """Reads of clients that use client-side caching.
+
+    Each client sends CLIENT TRACKING ON and then reads keys drawn from 100,000, which the server
+    has to remember. Each round has new processes, and figures are medians.
+    """
+    rows = []
+    with start_contenders(servers.pair) as contenders:
+        for setting, bound in MIN_RATIOS.items():
+            report_progress(setting.name)
+            found = run_rounds(partial(_measure, setting, reads), contenders, rounds)
+            rows += compare(setting.name, list(map(Figures.median, found)), min_ratio(bound))
+    yield Table(WORKLOAD.name, rows)
 
 
-def examine_tracking(
-    ours: list[str], theirs: list[str], rounds: int, tell: Callable[[str], object]
-) -> list[Comparison]:
-    """Measure both servers in turns. In each round, each client reads 10,000 keys."""
-    found: list[Comparison] = []
-    with start_contenders(ours, theirs) as contenders:
-        for setting in SETTINGS:
-            figures = run_rounds(partial(_measure, setting), contenders, rounds)
-            found.append(Comparison(WORKLOAD.name, setting, *map(Figures.median, figures)))
-            tell(f"{WORKLOAD.name}, {setting.name}: {found[-1].ratio:.2f}")
-    return found
-
-
-def _measure(setting: Setting, contender: Contender) -> Figures:
+def _measure(setting: Setting, reads: int, contender: Contender) -> Figures:
+    count = setting.clients * reads
     contender.renew()
-    contender.run(WORKLOAD, setting, CLIENTS * READS // 4)  # warm up
-    return contender.run(WORKLOAD, setting, CLIENTS * READS)
+    contender.prepare(WORKLOAD)
+    contender.send(WORKLOAD, setting, count // 4)  # to warm up
+    contender.prepare(WORKLOAD)  # which also makes the server forget who has read what
+    return contender.send(WORKLOAD, setting, count)

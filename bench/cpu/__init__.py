@@ -1,4 +1,4 @@
-"""The server's processor time per request, beside Redis 8 and Valkey 9 (`./run bench --cpu`).
+"""The server's processor time per request, beside Redis 8 and Valkey 9 (`./run bench cpu`).
 
 - :mod:`.catalogue`: the data, and requests of all command families.
 - :mod:`.applications`: the requests that real applications send.

@@ -100,8 +100,8 @@ APPLICATIONS: Final[dict[str, Callable[[Target, Programs], None]]] = {
     "Celery": run_celery,
     "RQ": run_rq,
     "BullMQ": run_bullmq,
-    "Django, sessions and cache": run_django,
-    "the rate limiter `limits`": run_rate_limiter,
+    "Django (sessions, cache)": run_django,
+    "limits (rate limiter)": run_rate_limiter,
 }
 
 

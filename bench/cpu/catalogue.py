@@ -215,17 +215,14 @@ ROWS: Final = (
     Row(
         "WATCH, GET, MULTI, SET, EXEC", "WATCH w:$group; GET w:$group; MULTI; SET w:$group 1; EXEC"
     ),
-    Row("a rate limiter in Lua", f"EVALSHA {_digest(LIMITER)} 1 rate:$key 600000 100"),
-    Row(
-        "SET, unlocking in Lua", f"SET lock:$key $word; EVALSHA {_digest(UNLOCK)} 1 lock:$key $word"
-    ),
-    Row("a hash as JSON in Lua", f"EVALSHA {_digest(PROFILE)} 1 user:$key"),
+    Row("Lua: rate limiter", f"EVALSHA {_digest(LIMITER)} 1 rate:$key 600000 100"),
+    Row("SET, Lua: unlock", f"SET lock:$key $word; EVALSHA {_digest(UNLOCK)} 1 lock:$key $word"),
+    Row("Lua: hash as JSON", f"EVALSHA {_digest(PROFILE)} 1 user:$key"),
     Row("FCALL", "FCALL visit 1 user:$key 1"),
     Row("PUBLISH", "PUBLISH news:$group $value"),
     Row("PING", "PING"),
 )
 
-LARGE_ELEMENTS: Final = 300_000
 # Writes that cannot yield to other clients, since they are atomic.
 LARGE_WRITES: Final = (
     Row("SORT STORE", "SORT {large}list STORE {large}result"),
@@ -237,13 +234,13 @@ LARGE_WRITES: Final = (
 )
 
 
-def generate_large_data() -> Iterator[Request]:
+def generate_large_data(elements: int) -> Iterator[Request]:
     """Yield the requests that create the data for LARGE_WRITES. Half of the members are shared."""
     draw = random.Random(2)
-    for start in range(0, LARGE_ELEMENTS, 1000):
+    for start in range(0, elements, 1000):
         yield [b"RPUSH", b"{large}list", *(b"%d" % draw.getrandbits(30) for _ in range(1000))]
         for number in range(2):
-            first = start + number * LARGE_ELEMENTS // 2
+            first = start + number * elements // 2
             members = [b"user:%d" % each for each in range(first, first + 1000)]
             pairs = [(FIELDS[b"score"](draw), member) for member in members]
             yield [b"SADD", b"{large}set%d" % number, *members]

@@ -1,0 +1,41 @@
+"""The list of all benchmarks. To add one, write its module and add a line here."""
+
+from __future__ import annotations
+
+import importlib
+from typing import Final
+
+from bench.benchmark import Benchmark
+
+# Subcommands, and the modules whose function `run` implements them. `publish` runs these, and
+# docs/performance.md shows them. With their default options, they take 25 minutes together at most.
+PUBLISHED: Final = {
+    "cpu": "bench.cpu.comparison",
+    "throughput": "bench.throughput",
+    "failover": "bench.failover",
+    "sync-replication": "bench.sync_replication",
+    "router": "bench.router",
+    "slow-reads": "bench.slow_reads",
+    "memory": "bench.memory",
+    "fragmentation": "bench.fragmentation",
+    "reshard": "bench.resharding",
+}
+MODULES: Final = PUBLISHED | {
+    "async-failover": "bench.async_failover",
+    "durability": "bench.durability",
+    "fixtures": "bench.fixtures",
+    "healing": "bench.healing",
+    "idle": "bench.idle",
+    "introspection": "bench.introspection",
+    "replication": "bench.replication",
+    "scripts": "bench.scripts",
+    "stalls": "bench.stalls",
+    "tls": "bench.tls",
+    "tracking": "bench.tracking",
+}
+
+
+def load_benchmark(name: str) -> Benchmark:
+    """Import a benchmark by the name of its subcommand. Raises KeyError."""
+    found: Benchmark = importlib.import_module(MODULES[name]).run
+    return found
