@@ -29,6 +29,7 @@ from sentrio.node.scripting.scripts import Scripts
 from sentrio.node.server.server import Server
 from sentrio.node.services.access.commands import AccessControl
 from sentrio.node.services.admin import modules
+from sentrio.node.services.admin.certificates import CertificateRenewal
 from sentrio.node.services.admin.configuration import Configuration
 from sentrio.node.services.admin.introspection import Introspection
 from sentrio.node.services.admin.server_commands import ServerCommands
@@ -188,6 +189,7 @@ def _make_components(
         Monitor(server),
         pause,
         Configuration(server),
+        CertificateRenewal(server),
         Introspection(server),
         MemoryCommands(server, functions.measure, defragmentation),
         slow_log,

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.engine.component import Component
 from sentrio.node.server.server import Server
 from sentrio.node.services.access.commands import AccessControl
+from sentrio.node.services.admin.certificates import CertificateRenewal
 from sentrio.node.services.admin.introspection import Introspection
 from sentrio.node.services.admin.server_commands import ServerCommands
 from sentrio.node.services.clients.commands import Clients
@@ -52,7 +53,7 @@ COMMANDS: Final = frozenset(
     )
 )
 # The sections of INFO that a sentinel has.
-SECTIONS: Final = frozenset(("server", "clients", "cpu", "stats", "sentinel"))
+SECTIONS: Final = frozenset(("server", "tls", "clients", "cpu", "stats", "sentinel"))
 
 
 class Restriction(Component):
@@ -96,6 +97,7 @@ def compose(
             ClientLimits(server),
             pubsub,
             Pause(server),
+            CertificateRenewal(server),
             Introspection(server),
             ServerCommands(server),
             telemetry,

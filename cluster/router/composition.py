@@ -22,6 +22,7 @@ from sentrio.node.server.server import Server
 from sentrio.node.services import pubsub
 from sentrio.node.services.access import commands as acl
 from sentrio.node.services.admin import configuration, modules
+from sentrio.node.services.admin.certificates import CertificateRenewal
 from sentrio.node.services.admin.introspection import Introspection
 from sentrio.node.services.admin.server_commands import ServerCommands
 from sentrio.node.services.clients.connection import Connections
@@ -89,6 +90,7 @@ def compose(
             ClientLimits(server),
             Transactions(server),
             Pause(server, STAGE_ROUTER_PAUSE),
+            CertificateRenewal(server),
             Introspection(server),
             ServerCommands(server),
             Telemetry(server),

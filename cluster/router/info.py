@@ -22,7 +22,9 @@ if TYPE_CHECKING:
 Sections = dict[str, dict[str, list[str]]]
 
 ROUTER_SECTION: Final = "Router"
-ROUTER_REQUESTS: Final = frozenset((b"router", b"default", b"all", b"everything"))
+DEFAULT_REQUESTS: Final = frozenset((b"default", b"all", b"everything"))
+# These come from the router alone, and follow the others.
+ADDED_SECTIONS: Final = ("TLS", ROUTER_SECTION)
 NUMBER: Final = re.compile(r"-?\d+(\.\d+)?")
 
 # These describe the process that the client is connected to. The fields of SOFTWARE are excepted.
@@ -40,8 +42,8 @@ OWN_FIELDS: Final = frozenset(
 # A router of its own executes commands such as PING, and has errors, which count like a master's.
 COUNTED_SECTIONS: Final = ("Commandstats", "Errorstats", "Latencystats")
 COUNTED_FIELDS: Final = ("total_commands_processed", "total_error_replies")
-# These are about one process or its place in the cluster. The section Router is added afterwards.
-DROPPED_SECTIONS: Final = ("Threads", "TLS", "Cluster Info", "Scripting Engines", ROUTER_SECTION)
+# These are about one process or its place in the cluster.
+DROPPED_SECTIONS: Final = ("Threads", "Cluster Info", "Scripting Engines", *ADDED_SECTIONS)
 # Flags that hold if they do for any master, durations, and what every master has a copy of.
 MAXIMUM: Final = re.compile(
     r"loading|async_loading|.*_in_progress|.*_scheduled|aof_pending_rewrite|active_defrag_running"
@@ -71,9 +73,9 @@ def merge_info(
     sections = _parse([read_text(part) for part in parts])
     for name in DROPPED_SECTIONS:
         sections.pop(name, None)
-    wanted = [name.lower() for name in (*OWN_SECTIONS, "Stats", *COUNTED_SECTIONS)]
+    wanted = [name.lower() for name in (*OWN_SECTIONS, "Stats", *COUNTED_SECTIONS, *ADDED_SECTIONS)]
     information = find_component(engine.components, Information)
-    own = _parse([information.print([*wanted, ROUTER_SECTION.lower()])])
+    own = _parse([information.print(wanted)])
     if engine.cluster is None:
         _count_own(sections, own)
     if "Memory" in sections:
@@ -82,8 +84,10 @@ def merge_info(
         title: _merge_section(title, fields, own) if fields else {}
         for title, fields in sections.items()
     }
-    if len(argv) == 1 or any(word.lower() in ROUTER_REQUESTS for word in argv[1:]):
-        merged[ROUTER_SECTION] = {name: values[0] for name, values in own[ROUTER_SECTION].items()}
+    requests = {word.lower() for word in argv[1:]} or DEFAULT_REQUESTS
+    for title in ADDED_SECTIONS:
+        if title in own and requests & {title.lower().encode(), *DEFAULT_REQUESTS}:
+            merged[title] = {name: values[0] for name, values in own[title].items()}
     texts = [
         f"# {title}\r\n" + "".join(f"{name}:{value}\r\n" for name, value in fields.items())
         for title, fields in merged.items()

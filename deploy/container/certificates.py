@@ -1,8 +1,8 @@
 """Makes an authority and a certificate for hosts: `certificates.py FOLDER HOST ...`.
 
 The files have the names that cert-manager gives them in Kubernetes: tls.crt, tls.key and ca.crt.
-The authority's key is not kept. To renew the certificates, remove the files, run this again, and
-restart the servers.
+The authority's key is not kept. To renew the certificates, remove the files and run this again.
+The servers load them by themselves.
 """
 
 import sys

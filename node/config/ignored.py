@@ -213,7 +213,6 @@ CLUSTER: Final[list[Directive]] = [
 NETWORK: Final[list[Directive]] = [
     _int("max-new-connections-per-cycle", 10, 1, 1000, "Connections to accept at a time."),
     _int("max-new-tls-connections-per-cycle", 1, 1, 1000, "TLS connections to accept at a time."),
-    _int("tls-auto-reload-interval", 0, 0, INT_MAX, "Seconds between checks for new certificates."),
     _bool("mptcp", False, "Accept Multipath TCP.", mutable=False),
     _int("rdma-port", 0, 0, MAX_PORT, "Port for clients that use RDMA."),
     _text("rdma-bind", "Addresses for clients that use RDMA."),

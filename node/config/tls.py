@@ -29,6 +29,13 @@ TLS: Final[list[Directive]] = [
     _file("tls-dh-params-file", "Diffie-Hellman parameters, for old clients."),
     _file("tls-ca-cert-file", "Certificates of the trusted authorities."),
     _file("tls-ca-cert-dir", "Folder with certificates of trusted authorities."),
+    Integer(
+        "tls-auto-reload-interval",
+        1,
+        0,
+        INT_MAX,
+        "Seconds between checks whether these files have changed; 0 for none, as in Valkey.",
+    ),
     Enum(
         "tls-auth-clients-user",
         "off",

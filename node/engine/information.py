@@ -90,9 +90,10 @@ class Section:
               or with ``all`` or ``everything``.
     watch     Returns a value that changes when the fields must be collected again. While it stays
               equal, they may be ``INFO_CACHE_NS`` old. None: collect them for each INFO.
+    is_shown  Returns whether the section exists at the moment. None: always.
     """
 
-    __slots__ = ("name", "collect", "default", "watch")
+    __slots__ = ("name", "collect", "default", "watch", "is_shown")
 
     def __init__(
         self,
@@ -100,11 +101,13 @@ class Section:
         collect: Callable[[], Fields],
         default: bool = True,
         watch: Callable[[], object] | None = None,
+        is_shown: Callable[[], bool] | None = None,
     ) -> None:
         self.name = name
         self.collect = collect
         self.default = default
         self.watch = watch
+        self.is_shown = is_shown
 
 
 class LineGroup:
@@ -166,13 +169,14 @@ class MergedSection:
     """All sections of the same name, printed as one."""
 
     __slots__ = (
-        *("name", "default", "_sections", "_title"),
+        *("name", "default", "is_shown", "_sections", "_title"),
         *("_period", "_watched", "_collected", "_fresh", "_groups"),
     )
 
     def __init__(self, sections: list[Section]) -> None:
         self.name = sections[0].name
         self.default = sections[0].default
+        self.is_shown = sections[0].is_shown
         self._sections = sections
         self._title = f"# {self.name}\r\n".encode()
         self._period = -1  # the cache period of the last INFO, see ``InfoFormatter.print``
@@ -262,6 +266,8 @@ class InfoFormatter:
         with_default = not wanted or "default" in wanted
         out = BytesWriter()
         for name, merged in self._sections_by_name.items():
+            if merged.is_shown is not None and not merged.is_shown():
+                continue
             if everything or name in wanted or (with_default and merged.default):
                 if len(out):
                     out.write(b"\r\n")

@@ -10,6 +10,7 @@ import trio
 
 from sentrio.node.config import Config, ConfigError
 from sentrio.node.system import tls
+from sentrio.node.system.certificates import FileVersions, Validity, read_validities, read_versions
 from sentrio.node.system.network import Connector, SecureConnector
 
 if TYPE_CHECKING:
@@ -20,10 +21,13 @@ if TYPE_CHECKING:
     from sentrio.node.system.tls_wire import TlsWire
 
 REFUSAL: Final = "Unable to update TLS configuration. Check server logs."
-DIRECTIVES: Final = (
-    *("tls-cert-file", "tls-key-file", "tls-key-file-pass"),
-    *("tls-client-cert-file", "tls-client-key-file", "tls-client-key-file-pass"),
+FILE_DIRECTIVES: Final = (
+    *("tls-cert-file", "tls-key-file", "tls-client-cert-file", "tls-client-key-file"),
     *("tls-dh-params-file", "tls-ca-cert-file", "tls-ca-cert-dir"),
+)
+DIRECTIVES: Final = (
+    *FILE_DIRECTIVES,
+    *("tls-key-file-pass", "tls-client-key-file-pass"),
     *("tls-protocols", "tls-ciphers", "tls-ciphersuites", "tls-prefer-server-ciphers"),
     *("tls-session-caching", "tls-session-cache-size", "tls-session-cache-timeout"),
     *("tls-replication", "tls-cluster"),
@@ -37,6 +41,9 @@ class Tls:
         self.clients: SSLContext | None = None  # accepts clients
         self.nodes: SSLContext | None = None  # accepts other nodes of the cluster
         self.servers: SSLContext | None = None  # connects to other servers
+        # Of the certificates in use: "server", "client", and the "ca" that expires first.
+        self.validities: dict[str, Validity | None] = {}
+        self.loaded_versions: FileVersions = {}  # of the files that they were loaded from
         # Connectors for masters and a sentinel's monitored servers, and for cluster nodes.
         self.to_masters = SecureConnector(network, self._for_replication)
         self.to_nodes = SecureConnector(network, self._for_cluster)
@@ -79,12 +86,44 @@ class Tls:
         Raises ConfigError after logging the reason. The previous contexts then stay in use.
         """
         try:
-            contexts = self._make()
+            self._load()
         except tls.TlsConfigError as error:
             self._log.warning(str(error))
             raise ConfigError(REFUSAL) from None
-        self.clients, self.nodes, self.servers = contexts
+
+    def renew(self, now: float) -> None:
+        """Like :meth:`configure`, but refuse a new certificate that is not valid at a Unix time.
+
+        Raises TlsConfigError, and logs nothing.
+        """
+        for role, new in self._read_validities().items():
+            is_new = role != "ca" and new != self.validities.get(role)
+            if is_new and new is not None and not new.not_before <= now <= new.not_after:
+                fault = "has expired" if now > new.not_after else "is not valid yet"
+                raise tls.TlsConfigError(f"The {role} certificate {fault}")
+        self._load()
+
+    def read_versions(self) -> FileVersions:
+        """Return the current versions of all files that the directives name."""
+        return read_versions(map(self._config.text, FILE_DIRECTIVES))
+
+    def _load(self) -> None:
+        versions = self.read_versions()  # first, so that no change during the loading is missed
+        self.clients, self.nodes, self.servers = self._make()
+        self.loaded_versions = versions
+        self.validities = self._read_validities()
         self._apply_client_auth()
+
+    def _read_validities(self) -> dict[str, Validity | None]:
+        def read(directive: str) -> list[Validity]:
+            return read_validities(self._config.text(directive))
+
+        authorities = read("tls-ca-cert-file") + read("tls-ca-cert-dir")
+        return {
+            "server": next(iter(read("tls-cert-file")), None),
+            "client": next(iter(read("tls-client-cert-file")), None),
+            "ca": min(authorities, key=lambda each: each.not_after, default=None),
+        }
 
     def admit(self, session: Session, wire: TlsWire) -> None:
         """Mark the session as TLS, and pass the certificate's common name to ``on_name``."""

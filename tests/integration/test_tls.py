@@ -223,9 +223,11 @@ def test_certificate_names_the_user(
 # Certificates.
 
 
-def test_certificates_are_renewed(
-    server: ServerProcess, certificates: Certificates, port: int
+def test_config_set_loads_renewed_certificates(
+    start_node: StartServer, certificates: Certificates, port: int
 ) -> None:
+    server = start_node(*certificates.directives(port), "--tls-auto-reload-interval", "0")
+
     def serial() -> str:
         with connect(certificates, port) as client:
             certificate = client.getpeercert()

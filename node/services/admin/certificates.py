@@ -1,0 +1,76 @@
+"""Reloads renewed certificates, and reports in INFO when those in use expire.
+
+The directive `tls-auto-reload-interval` and the section TLS are Valkey 9.1's. Here the directive is
+on by default, and the section is absent while TLS is off, as in Redis.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.engine.information import Fields, Section
+from sentrio.node.system.tls import TlsConfigError
+
+if TYPE_CHECKING:
+    from sentrio.node.server.server import Server
+    from sentrio.node.system.certificates import FileVersions
+
+# An idle server ticks once a second, and not to the nanosecond.
+TICK_TOLERANCE_NS: Final = 100_000_000
+
+
+class CertificateRenewal(Component):
+    """Checks the files periodically. Connections that are already open are not affected."""
+
+    def __init__(self, server: Server) -> None:
+        super().__init__(server.engine)
+        self._tls = server.tls
+        self._checked_ns = 0
+        self._rejected: FileVersions | None = None  # the files of which the log has warned
+
+    def sections(self) -> Sequence[Section]:
+        return (Section("TLS", self._collect, is_shown=lambda: self._tls.wanted),)
+
+    def _collect(self) -> Fields:
+        fields: Fields = []
+        now = int(self.engine.clock.wall())
+        for role, validity in self._tls.validities.items():
+            serial, left = (validity.serial, validity.not_after - now) if validity else ("none", 0)
+            fields.append((f"tls_{role}_cert_serial", serial))
+            fields.append((f"tls_{role}_cert_expires_in_seconds", left))
+        return fields
+
+    def tick(self, now_ns: int) -> None:
+        interval_ns = self.engine.config.integer("tls-auto-reload-interval") * 1_000_000_000
+        if interval_ns and now_ns + TICK_TOLERANCE_NS >= self._checked_ns + interval_ns:
+            self._checked_ns = now_ns
+            if self._tls.wanted:
+                self._reload_if_changed()
+
+    def keep_alive(self, now_ns: int) -> None:
+        self.tick(now_ns)
+
+    def idle_time(self) -> float:
+        return MAX_IDLE_SECONDS
+
+    def _reload_if_changed(self) -> None:
+        """Load the files if they are not those in use. After a failure, every check tries again.
+
+        The key may still be on its way, or the certificate may become valid in a moment.
+        """
+        versions = self._tls.read_versions()
+        if versions == self._tls.loaded_versions:
+            return
+        try:
+            self._tls.renew(self.engine.clock.wall())
+        except TlsConfigError as error:
+            if versions != self._rejected:
+                self._rejected = versions
+                self.engine.log.warning(
+                    f"The TLS files have changed, but cannot be used. {error}. The previous "
+                    "certificates stay in use until the files are complete and valid."
+                )
+        else:
+            self.engine.log.notice("The TLS files have changed, and were reloaded.")
