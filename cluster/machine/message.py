@@ -564,6 +564,10 @@ class PacketSplitter:
         self._size = len(buffer) - at
         return packets
 
+    def starts_with(self, prefix: bytes) -> bool:
+        """Return whether the data that have not been returned as packets begin with a prefix."""
+        return b"".join(self._chunks).startswith(prefix)
+
     def peek_sender(self) -> str:
         """Return the name in the header of the incomplete packet, which must have arrived."""
         header = b""

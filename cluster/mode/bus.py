@@ -6,6 +6,9 @@ rest waits in the link's queue.
 
 Packets that are sent while the machine has unsaved state are held by a barrier until that state is
 on disk. Later packets wait behind them, so the order stays.
+
+With `cluster-secret`, the machine learns of a link only once it is authenticated
+(:mod:`.bus_auth`), and packets are encrypted as they enter its queue.
 """
 
 from __future__ import annotations
@@ -20,11 +23,13 @@ import trio
 
 from sentrio.cluster.machine.message import Malformed, PacketSplitter, decode
 from sentrio.cluster.machine.state import ClusterLink, ClusterNode
+from sentrio.cluster.mode.bus_auth import HANDSHAKE_SIGNATURE, BusAuthenticator
 from sentrio.node.system.network import describe_failure, find_writer, receive_when_ready, socket_of
 from sentrio.node.system.save_barrier import SaveBarrier
 
 if TYPE_CHECKING:
     from sentrio.cluster.machine.machine import Machine
+    from sentrio.cluster.mode.bus_cipher import LinkCipher
     from sentrio.node.system.log import Log
     from sentrio.node.system.network import Connector
 
@@ -36,7 +41,7 @@ MAX_UNIDENTIFIED_LINKS: Final = 1000
 # The most bytes that are buffered for an unknown peer, in each direction. A ping with gossip about
 # a thousand nodes fits.
 MAX_UNKNOWN_BYTES: Final = 128 * 1024
-# Timeout for the TLS handshake of an inbound link.
+# Timeout for the handshakes of an inbound link: that of TLS, and that of `cluster-secret`.
 HANDSHAKE_TIMEOUT_SECONDS: Final = 10.0
 
 
@@ -49,6 +54,7 @@ class BusLink(ClusterLink):
         self.write: Callable[[bytes], int] | None = None
         self.queue: deque[bytes] = deque()  # packets that the writing task has not taken yet
         self.queued = 0  # bytes not written yet, including those that the task is writing
+        self.cipher: LinkCipher | None = None  # None: plain, or not authenticated yet
         self.splitter = PacketSplitter()
         self.wake = trio.Event()  # set when `queue` has packets
         self.scope = trio.CancelScope()  # of the link's tasks
@@ -82,6 +88,7 @@ class Bus:
         self.limit = 0  # cluster-link-sendbuf-limit: queued bytes for a link; 0: unlimited
         self.limit_exceeded = 0  # how many links were closed because of it
         self.source_address = ""  # bind-source-addr
+        self.authenticator = BusAuthenticator(log, now)
         self.barrier: SaveBarrier[tuple[BusLink, bytes]] = SaveBarrier(self._queue)
 
     @property
@@ -109,6 +116,8 @@ class Bus:
         link, data = packet
         if link not in self.links:
             return
+        if link.cipher is not None:
+            data = link.cipher.encrypt(data)
         if link.write is not None and not link.queued:
             # The link's tasks run into the same error, and handle it.
             with contextlib.suppress(OSError):
@@ -147,6 +156,12 @@ class Bus:
         link.queue.clear()
         link.queued = 0
         link.scope.cancel()
+
+    def close_unauthorized(self) -> None:
+        """Close the links that the authenticator no longer admits. The machine reconnects."""
+        for link in list(self.links):
+            if link.open and not self.authenticator.admits(link.cipher):
+                self._handle_loss(link)
 
     def _handle_loss(self, link: BusLink) -> None:
         """Report a lost link to the machine, unless the machine closed the link itself."""
@@ -188,16 +203,48 @@ class Bus:
         try:
             with link.scope:
                 try:
-                    stream = await self._network.connect(host, port, self.source_address)
+                    stream, received = await self._dial(link, host, port)
                 except OSError as error:
                     self._log.debug(
                         f"Unable to connect to Cluster Node [{host}]:{port} -> "
                         f"{describe_failure(error)}"
                     )
                 else:
-                    await self._serve(link, stream)
+                    await self._serve(link, stream, received)
         finally:
             self._handle_loss(link)
+
+    async def _dial(self, link: BusLink, host: str, port: int) -> tuple[trio.abc.Stream, bytes]:
+        """Return an authenticated stream, and what has been read ahead. Raises OSError."""
+        stream = await self._network.connect(host, port, self.source_address)
+        if not self.authenticator.has_secret:
+            return stream, b""
+        try:
+            return stream, await self._authenticate(link, stream)
+        except OSError:
+            if not self.authenticator.admits_plain:
+                raise
+        return await self._network.connect(host, port, self.source_address), b""
+
+    async def _authenticate(self, link: BusLink, stream: trio.abc.Stream) -> bytes:
+        """Run the handshake, and return what has been read ahead.
+
+        On failure, close the stream and raise OSError.
+        """
+        authenticator = self.authenticator
+        _note_addresses(link, stream)
+        handshake = authenticator.respond if link.inbound else authenticator.initiate
+        try:
+            link.cipher, received = await handshake(stream)
+        except BaseException as error:
+            await trio.aclose_forcefully(stream)
+            # An outbound link that may be plain has not failed yet.
+            if isinstance(error, Malformed) and (link.inbound or not authenticator.admits_plain):
+                authenticator.note_failure(link.peer, str(error))
+            if isinstance(error, Malformed | trio.BrokenResourceError):
+                raise OSError(str(error)) from None
+            raise
+        return received
 
     async def _serve_inbound(self, link: BusLink, stream: trio.SocketStream) -> None:
         try:
@@ -205,46 +252,47 @@ class Bus:
                 try:
                     with trio.fail_after(HANDSHAKE_TIMEOUT_SECONDS):
                         encrypted = await self._secure(stream)
+                        received = b""
+                        if self.authenticator.has_secret:
+                            received = await self._authenticate(link, encrypted)
                 except (OSError, trio.TooSlowError) as error:
                     self._log.verbose(f"Error accepting cluster node connection: {error}")
                 else:
-                    await self._serve(link, encrypted)
+                    await self._serve(link, encrypted, received)
         finally:
             self._handle_loss(link)
 
-    async def _serve(self, link: BusLink, stream: trio.abc.Stream) -> None:
-        """Read and write until the link is disconnected."""
-        if link not in self.links:
+    async def _serve(self, link: BusLink, stream: trio.abc.Stream, received: bytes) -> None:
+        """Read and write until the link is disconnected. ``received`` has been read already."""
+        # The secret may have changed during the handshake.
+        if link not in self.links or not self.authenticator.admits(link.cipher):
             await trio.aclose_forcefully(stream)
             return
-        sock = socket_of(stream)
-        if sock is not None:
+        if socket_of(stream) is not None:
             link.write = find_writer(stream)
-            with contextlib.suppress(OSError):
-                link.peer = _host_of(sock.getpeername())
-                link.local = _host_of(sock.getsockname())
+        _note_addresses(link, stream)
         try:
             self.machine.link_opened(link, self._now())
             self._after_event()
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._write, link, stream)
-                await self._read(link, stream)
+                await self._read(link, stream, received)
                 nursery.cancel_scope.cancel()
         finally:
             link.write = None
             await trio.aclose_forcefully(stream)
 
-    async def _read(self, link: BusLink, stream: trio.abc.Stream) -> None:
+    async def _read(self, link: BusLink, stream: trio.abc.Stream, received: bytes) -> None:
         splitter = link.splitter
         machine = self.machine
-        while data := await _receive(stream):
+        while data := received or await _receive(stream):
+            received = b""
             if link not in self.links:
                 return  # closed while this task was about to run
             try:
-                packets = splitter.feed(data)
+                packets = splitter.feed(data if link.cipher is None else link.cipher.decrypt(data))
             except Malformed as error:
-                machine.counts.malformed += 1
-                self._log.warning(str(error))
+                self._note_malformed(link, error)
                 return
             for raw in packets:
                 try:
@@ -268,6 +316,16 @@ class Bus:
             if splitter.size > MAX_UNKNOWN_BYTES:
                 if splitter.peek_sender() not in machine.state.nodes:
                     splitter.skip()
+
+    def _note_malformed(self, link: BusLink, error: Malformed) -> None:
+        """Count and log why a link's stream cannot be read any further."""
+        if link.cipher is not None:
+            self.authenticator.note_failure(link.peer, str(error))
+        elif link.splitter.starts_with(HANDSHAKE_SIGNATURE):
+            self.authenticator.note_failure(link.peer, "it has a cluster-secret, unlike this node")
+        else:
+            self.machine.counts.malformed += 1
+            self._log.warning(str(error))
 
     async def _write(self, link: BusLink, stream: trio.abc.Stream) -> None:
         while True:
@@ -296,6 +354,14 @@ async def _receive(stream: trio.abc.Stream) -> bytes:
         return await receive_when_ready(stream, READ_BYTES)
     except (trio.BrokenResourceError, trio.ClosedResourceError):
         return b""
+
+
+def _note_addresses(link: BusLink, stream: trio.abc.Stream) -> None:
+    sock = socket_of(stream)
+    if sock is not None:
+        with contextlib.suppress(OSError):
+            link.peer = _host_of(sock.getpeername())
+            link.local = _host_of(sock.getsockname())
 
 
 def _host_of(address: object) -> str:

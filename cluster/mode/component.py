@@ -86,6 +86,7 @@ DIRECTIVES: Final = (
     "tls-port",
     "tls-cluster",
 )
+SECRET_DIRECTIVES: Final = ("cluster-secret", "cluster-previous-secret", "cluster-secret-optional")
 
 
 class ClusterMode(Component, ClusterDriver):
@@ -136,6 +137,8 @@ class ClusterMode(Component, ClusterDriver):
         )
         self._config.on_change(DIRECTIVES, self._configure)
         self._configure()
+        self._config.on_change(SECRET_DIRECTIVES, self._configure_secret)
+        self._configure_secret()
         server.listen_hooks.append(self._listen)
         server.hub.barriers.add(BARRIER_STATE_FILE, self.saver.save_before_replies)
         server.shutdown_hooks.insert(0, self._refuse_unsafe_shutdown)
@@ -293,6 +296,14 @@ class ClusterMode(Component, ClusterDriver):
         if _identity(myself) != before:
             self.machine.save()
         self.machine.recheck_state()
+
+    def _configure_secret(self) -> None:
+        self.bus.authenticator.configure(
+            self._config.raw_bytes("cluster-secret"),
+            self._config.raw_bytes("cluster-previous-secret"),
+            self._config.boolean("cluster-secret-optional"),
+        )
+        self.bus.close_unauthorized()
 
     def _listening_port(self) -> int:
         config = self._config

@@ -63,6 +63,26 @@ CLUSTER: Final[list[Directive]] = [
         "Port of the cluster bus; 0 for `port` + 10000.",
         mutable=False,
     ),
+    Text(
+        "cluster-secret",
+        "",
+        "Secret that a node must know to use the cluster bus, which is then encrypted. Nodes of "
+        "Redis and Valkey cannot join.",
+        sensitive=True,
+        absent_if_empty=True,
+    ),
+    Text(
+        "cluster-previous-secret",
+        "",
+        "A second secret that is valid beside `cluster-secret`, while that is being changed.",
+        sensitive=True,
+        absent_if_empty=True,
+    ),
+    Bool(
+        "cluster-secret-optional",
+        False,
+        "Keep talking to nodes without `cluster-secret`, while it is being introduced.",
+    ),
     Integer(
         "cluster-replica-validity-factor",
         10,

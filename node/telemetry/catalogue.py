@@ -509,6 +509,11 @@ CLUSTER: Final = [
     _gauge("cluster_size", "", "Masters with slots."),
     _gauge("cluster_current_epoch", "", "Current epoch of the cluster."),
     _gauge("cluster_my_epoch", "", "Config epoch of the node's shard."),
+    _counter(
+        "total_cluster_links_auth_failures",
+        "cluster_links_auth_failures_total",
+        "Links of the cluster bus that failed to authenticate with `cluster-secret`.",
+    ),
     _gauge("cluster_transactions_open", "", "Transactions over several slots, not yet prepared."),
     _gauge("cluster_transactions_prepared", "", "Prepared transactions that await a decision."),
     _gauge("cluster_transactions_outcomes", "", "Records of committed transactions."),
@@ -537,6 +542,15 @@ CLUSTER: Final = [
         for kind in PACKETS
         for way in ("sent", "received")
     ),
+]
+
+TLS: Final = [
+    _gauge(f"tls_{role}_cert_expires_in_seconds", "", f"Seconds until {what} expires.")
+    for role, what in (
+        ("server", "the server's certificate"),
+        ("client", "`tls-client-cert-file`, if there is one,"),
+        ("ca", "the first certificate of a trusted authority"),
+    )
 ]
 
 SENTINEL: Final = [
@@ -595,6 +609,7 @@ SECTIONS: Final = [
     ("Replication", REPLICATION),
     ("Synchronous replication", SYNC_REPLICATION),
     ("Cluster", CLUSTER),
+    ("TLS", TLS),
     ("Sentinel", SENTINEL),
 ]
 METRICS: Final = {metric.name: metric for _, section in SECTIONS for metric in section}

@@ -111,6 +111,22 @@ class Cluster(ServerGroup[ClusterNode]):
         self._last_view: View | None = None  # one node's view at the last health check
         self._router: RouterProcess | None = None
 
+    def _create_node(self, command: Command, *directives: str) -> ClusterNode:
+        node = super()._create_node(command, *directives)
+        if self._is_fixture and self.access.password:
+            self._close_bus(node)
+        return node
+
+    def _close_bus(self, new: ClusterNode) -> None:
+        """Make the password the secret of the bus. Nodes of Redis and Valkey make it optional."""
+        ours = [node for node in self.nodes if node.is_ours]
+        if new.is_ours:
+            new.directives[:0] = ["--cluster-secret", self.access.password]
+        for node in ours if len(ours) < len(self.nodes) else ():
+            node.directives += ["--cluster-secret-optional", "yes"]
+            if node.is_running:
+                node.call("CONFIG", "SET", "cluster-secret-optional", "yes")
+
     # Forming a cluster from files.
 
     def _prepare_fixture(self, command: Command) -> None:

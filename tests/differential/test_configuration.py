@@ -37,18 +37,21 @@ OWN = {
     *("slow-read-threshold", "slow-read-max-children", "slow-read-max-memory"),
     *("metrics-port", "metrics-bind"),
     *("cluster-announce-for", "cluster-transaction-max-bytes"),
+    *("cluster-secret", "cluster-previous-secret", "cluster-secret-optional"),
     *("cluster", "router-port", "router-timeout", "router-split", "router-order"),
     "router-patience",  # retired: ok
     *("sync-replication", "min-sync-replicas", "sync-eligible", "sync-replica-timeout"),
     *("sync-sentinels", "sync-sentinel-user", "sync-sentinel-pass"),
     *("sync-master-name", "sync-state-file"),
 }
-# Defaults that differ on purpose: memory is defragmented without being asked, and sooner.
+# Defaults that differ on purpose: memory is defragmented without being asked, and sooner, and
+# renewed certificates are loaded.
 OWN_DEFAULTS = {
     "activedefrag": "yes",
     "active-defrag-ignore-bytes": "4194304",
     "active-defrag-threshold-lower": "5",
     "active-defrag-threshold-upper": "15",
+    "tls-auto-reload-interval": "1",
 }
 HIDDEN = (
     *("key-load-delay", "rdb-key-save-delay", "loading-process-events-interval-bytes"),

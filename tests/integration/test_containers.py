@@ -251,6 +251,7 @@ def test_passwords_are_on_no_command_line(tmp_path: Path) -> None:
         with Client(node) as client:
             assert b"NOAUTH" in bytes(repr(client("GET", "a")), "ascii")
             assert client("AUTH", 'two "words') == OK
+            assert client("CONFIG", "GET", "cluster-secret") == [b"cluster-secret", b'two "words']
     finally:
         node.stop()
 

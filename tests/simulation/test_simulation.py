@@ -14,6 +14,7 @@ from functools import partial
 import pytest
 
 from sentrio.cluster.machine.slot_moves import SlotMove, SlotMoves
+from sentrio.cluster.mode.bus_auth import BusAuthenticator
 from sentrio.cluster.router.recovery import Recovery
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.session import Session
@@ -210,6 +211,23 @@ def test_the_workload_finds_a_router_that_splits_requests() -> None:
 
     with pytest.raises(Broken, match=r"not atomic|not strictly serializable"):
         run_workload(1, None, make, [["pause"], ["pause"], ["pause"]])
+
+
+def run_cluster(seed: int, plan: list[list[str]]) -> None:
+    """Run these rounds of faults in a cluster with synchronous replication."""
+    run_workload(
+        seed, None, lambda on: SyncWorkload(SyncCluster(on, random.Random(seed), "always")), plan
+    )
+
+
+def test_the_secret_of_the_bus_changes_while_a_node_is_killed() -> None:
+    run_cluster(1, [["change secret"], ["intrude"], ["change secret", "kill"]])
+
+
+def test_the_workload_finds_a_bus_that_admits_everyone(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(BusAuthenticator, "configure", lambda *_: None)
+    with pytest.raises(Broken, match="without the secret"):
+        run_cluster(1, [["change secret"], ["intrude"]])
 
 
 def repeat_fault(name: str) -> None:

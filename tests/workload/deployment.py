@@ -246,10 +246,13 @@ class Cluster(Deployment):
     """
 
     voter: Process
+    secret = ""  # `cluster-secret`
 
     async def form(self) -> None:
+        self.secret = self.draw.choice(["", "", "first"])
         self.node_lines += [
             "cluster-enabled yes",
+            f'cluster-secret "{self.secret}"',
             "cluster-allow-replica-migration no",
             f"cluster-node-timeout {self.timeout_ms}",
             f"cluster-require-full-coverage {self.draw.choice(['yes', 'no'])}",

@@ -11,6 +11,7 @@ import contextlib
 import copy
 import random
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from functools import partial
 from typing import Final, Self
 
 import trio
@@ -18,6 +19,7 @@ import trio
 from sentrio.cluster.machine.election import FIXED_DELAY_MS
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.node.client.info import parse_info
+from sentrio.node.client.topology import parse_view
 from sentrio.node.protocol.slots import SLOTS
 from tests.workload.clients import LIBRARY, Client
 from tests.workload.deployment import SETTINGS, TAGS, Cluster, Deployment, NotYet, Shard
@@ -405,6 +407,44 @@ async def _configure(round: Round) -> None:
     await round.deployment.call(node, "CONFIG", "REWRITE")
 
 
+async def _change_secret(round: Round) -> None:
+    """Close the bus, change its secret or open it, in two passes over the nodes."""
+    cluster = round.deployment
+    assert isinstance(cluster, Cluster)
+    old, new = cluster.secret, f"secret-{round.draw.getrandbits(32)}"
+    if old and round.draw.random() < 0.2:
+        new = ""
+    round.ledger.was_bus_cut = True  # the second pass replaces the links
+    both = (new, old, "no") if old and new else (old or new, "", "yes")
+    for secret, previous, optional in (both, (new, "", "no")):
+        change = ["CONFIG", "SET", "cluster-secret", secret, "cluster-previous-secret", previous]
+        change += ["cluster-secret-optional", optional]
+        for node in round.draw.sample(cluster.nodes, len(cluster.nodes)):
+            await cluster.insist(partial(cluster.ask, node, change, ("CONFIG", "REWRITE")))
+            await round.wait(0, 0, 0.1)
+    cluster.secret = new
+    cluster.node_lines.append(f'cluster-secret "{new}"')
+
+
+async def _intrude(round: Round) -> None:
+    """Let a node without the secret try to join a closed cluster, and be invited to it."""
+    cluster = round.deployment
+    assert isinstance(cluster, Cluster)
+    if not cluster.secret:
+        return
+    secret = round.draw.choice(['""', "guess", "guess\ncluster-secret-optional yes"])
+    name = f"intruder{round.draw.getrandbits(16)}"
+    intruder = cluster.create(name, "node", [*cluster.node_lines, f"cluster-secret {secret}"])
+    intruder.start()
+    await cluster.meet(intruder, round.victim)
+    await cluster.meet(round.master, intruder)
+    await round.wait(0.5)
+    view = parse_view(await cluster.order(intruder, "CLUSTER", "NODES"))
+    if len(view.members()) > 1:
+        raise Broken(f"{name} has learned of {len(view.members()) - 1} nodes without the secret")
+    intruder.crash(power=False)
+
+
 async def _limit_memory(round: Round) -> None:
     """Let a master evict keys, and refuse writes when it has no more to evict."""
     deployment, master = round.deployment, round.master
@@ -462,6 +502,8 @@ OPERATIONS: Final[dict[str, Fault]] = {
     "pause": _pause,
     "interrupt service": _interrupt_service,
     "configure": _configure,
+    "change secret": _change_secret,
+    "intrude": _intrude,
     "limit memory": _limit_memory,
     "save": _save,
     "disconnect": _disconnect,
@@ -470,7 +512,9 @@ OPERATIONS: Final[dict[str, Fault]] = {
 }
 FAULTS: Final = DISRUPTIONS | OPERATIONS
 FREQUENT: Final = frozenset({"fail over", "move whole", "long script"})
-NEED_CLUSTER: Final = frozenset({"replace", "move whole", "reshard", "interrupt service"})
+NEED_CLUSTER: Final = frozenset(
+    {"replace", "move whole", "reshard", "interrupt service", "change secret", "intrude"}
+)
 # Faults that make requests wait only briefly, and end no connection.
 BRIEF_WAITS: Final = frozenset(
     {"half close", "long script", "move whole", "reshard", "configure", "save", "replace library"}
@@ -481,6 +525,8 @@ CONFLICTS: Final[dict[str, set[str]]] = {
     "interrupt service": {*DISRUPTIONS, "fail over", "move whole", "reshard"},
     # If a master fails, a key may be on both sides, and only the operator can choose one.
     "reshard": {*DISRUPTIONS, "move whole"} - {"restart"},
+    # The operator must find each node at its address. While the secret is optional, anyone joins.
+    "change secret": {"swap addresses", "reuse address", "intrude"},
 }
 
 

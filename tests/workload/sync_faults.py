@@ -515,6 +515,8 @@ CONFLICTS: Final[dict[str, set[str]]] = {
     # The tool needs all nodes that the cluster knows, and one move at a time.
     "reshard": {"move whole", "switch on", "remove replica", "lose last member", "long series"},
     "interrupt moves": {"move whole", "reshard"},
+    "change secret": faults.CONFLICTS["change secret"]
+    | {"add replica", "remove replica", "lose last member", "switch on"},
     # The operator names a master to the new node, and reaches all nodes where they are.
     "add replica": {*_OF_ALL, "black out", "remove replica", "replace", "change sentinels"}
     | {"swap addresses", "reuse address", "lose last member"},

@@ -246,6 +246,9 @@ class ClusterQueries(ClusterFamily):
                     fields.append((f"cluster_stats_messages_{name}_{what}", number))
             fields.append((f"cluster_stats_messages_{what}", sum(numbers)))
         fields.append(("total_cluster_links_buffer_limit_exceeded", cluster.bus.limit_exceeded))
+        authenticator = cluster.bus.authenticator
+        if authenticator.has_secret or authenticator.failures:
+            fields.append(("total_cluster_links_auth_failures", authenticator.failures))
         return fields
 
     @GROUP.command(

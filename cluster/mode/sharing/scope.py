@@ -7,10 +7,12 @@ from typing import Final
 from sentrio.node.config.syntax import decode
 from sentrio.node.engine.command import Command
 
-# The beginnings of directives that name a node's own addresses, files or place.
+# The beginnings of directives that name a node's own addresses, files or place, and of those that
+# protect the bus, which must not travel on it.
 NODE_DIRECTIVES: Final = (
     *("availability-zone", "bind", "cluster-announce-", "dbfilename", "dir", "metrics-", "port"),
     *("replica-announce-", "tls-"),
+    *("cluster-secret", "cluster-previous-secret"),
 )
 # Commands that a router sends to only one of our nodes.
 CONFIRMED: Final = frozenset((b"acl|setuser", b"acl|deluser", b"script|flush"))

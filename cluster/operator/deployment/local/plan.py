@@ -149,6 +149,7 @@ class ClusterPlan:
         If sentinels monitor the cluster, the replicas' own automatic failover is disabled.
         """
         metrics = self.metrics_port + address.port - self.port
+        is_bus_closed = self.password and self.has_sentrio_nodes
         return [
             *(shlex.split(self.node_command) if self.node_command else NODE_COMMAND),
             *("--tls-port" if self.tls else "--port", str(address.port), "--bind", address.host),
@@ -164,6 +165,7 @@ class ClusterPlan:
             # A replica logs in to its master, which has the same users.
             *(("--masteruser", self.user) if self.user else ()),
             *(("--masterauth", self.password) if self.password else ()),
+            *(("--cluster-secret", self.password) if is_bus_closed else ()),
             *self._sync_words(),
             *(self.directives if self.has_sentrio_nodes else self._select_words(is_routing=False)),
         ]
