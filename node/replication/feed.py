@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.replication.replica import CATCHING_UP, ONLINE, WAIT_BGSAVE_END, Replica
+from sentrio.node.replication.replica import CATCHING_UP, ONLINE, Replica
 
 if TYPE_CHECKING:
     from sentrio.node.engine.engine import Engine
@@ -115,11 +115,7 @@ class Feed:
         """Free the part of the backlog that is beyond its size and that no replica needs."""
         backlog = self._history.backlog
         if backlog is not None:
-            lagging = [
-                replica.position
-                for replica in self.replicas.values()
-                if WAIT_BGSAVE_END <= replica.state <= CATCHING_UP
-            ]
+            lagging = [each.position for each in self.replicas.values() if each.needs_backlog]
             backlog.trim(min(lagging, default=backlog.end))
             self._trim_threshold = max(len(backlog), backlog.size) + TRIM_SLACK_BYTES
 

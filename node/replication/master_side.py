@@ -36,7 +36,6 @@ from sentrio.node.replication.acknowledgements import Acknowledgements
 from sentrio.node.replication.claim import parse_claim
 from sentrio.node.replication.feed import UNLIMITED, Feed
 from sentrio.node.replication.replica import (
-    CATCHING_UP,
     ONLINE,
     STATE_NAMES,
     UNKNOWN,
@@ -508,7 +507,7 @@ class MasterSide(Component):
 
         The hub enforces these limits only on data already queued for the connection.
         """
-        if not WAIT_BGSAVE_END <= replica.state <= CATCHING_UP:
+        if not replica.needs_backlog:
             return
         session = replica.session
         kept = self._history.offset - replica.position

@@ -112,6 +112,11 @@ class Replica:
         self.lagging_since = 0
 
     @property
+    def needs_backlog(self) -> bool:
+        """Whether the backlog must keep everything after ``position`` for it."""
+        return WAIT_BGSAVE_END <= self.state <= CATCHING_UP and not self.snapshot_only
+
+    @property
     def name(self) -> str:
         """The replica's name in log lines."""
         if self.session.socket.is_unix:

@@ -2,6 +2,8 @@
 
 Behaviour and log lines follow ``startBgsaveForReplication``, ``sendBulkToSlave``,
 ``updateSlavesWaitingBgsave`` and ``shouldStartChildReplication`` in replication.c of Redis 7.2.
+Unlike there, `repl-diskless-sync-delay` does not apply to a client that wants only the snapshot: a
+backup keeps writes paused until every master has forked.
 """
 
 from __future__ import annotations
@@ -86,6 +88,7 @@ class Synchronizer:
         elif (
             self._config.boolean("repl-diskless-sync")
             and replica.capa_eof
+            and not replica.snapshot_only
             and self._config.integer("repl-diskless-sync-delay")
         ):
             log.notice("Delay next BGSAVE for diskless SYNC")
@@ -109,7 +112,8 @@ class Synchronizer:
         if not waiting:
             return
         config = self._config
-        if config.boolean("repl-diskless-sync"):
+        is_urgent = any(replica.snapshot_only for replica in waiting)
+        if config.boolean("repl-diskless-sync") and not is_urgent:
             enough = config.integer("repl-diskless-sync-max-replicas")
             waited = self._engine.keyspace.now - min(replica.since for replica in waiting)
             if not (0 < enough <= len(waiting)) and (

@@ -64,6 +64,16 @@ def test_the_hard_limit_holds_at_once(state: int) -> None:
     assert stage.is_cut
 
 
+def test_nothing_is_kept_for_a_client_that_wants_only_the_snapshot() -> None:
+    stage = Stage("100kb 0 0", WAIT_BGSAVE_END)
+    stage.replica.snapshot_only = True
+    for _ in range(50):
+        stage.write(100_000)
+    stage.run(1.0)
+    assert not stage.is_cut
+    assert sum(stage.side._feed.measure()) < 2_000_000
+
+
 def test_the_soft_limit_holds_after_its_time(state: int) -> None:
     stage = Stage("0 100kb 5", state)
     stage.write(110_000)
