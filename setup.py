@@ -43,6 +43,7 @@ CORE = [
     "sentrio/cluster/mode/slot_keys.py",
     "sentrio/cluster/mode/slot_stats.py",
     "sentrio/cluster/mode/transactions/*.py",
+    "sentrio/cluster/operator/tool/backup/batching.py",
     "sentrio/cluster/router/cross_slot/*.py",
     "sentrio/cluster/router/dispatcher.py",
     "sentrio/cluster/router/guard.py",
@@ -173,6 +174,7 @@ HOT = (
 WARM = (
     "cluster/mode/routing",
     "cluster/mode/slot_keys",
+    "cluster/operator/tool/backup/",
     "node/engine/",
     "node/lua/",
     "node/replication/backlog",

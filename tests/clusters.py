@@ -19,7 +19,7 @@ from redis.exceptions import ClusterError
 from redis.retry import Retry
 
 from sentrio.cluster.operator.tool.commands import cluster as tool_command
-from sentrio.testing import Cluster, ClusterNode, scale_timeout, wait_until
+from sentrio.testing import Cluster, ClusterNode, ServerProcess, scale_timeout, wait_until
 from sentrio.testing.access import Access
 from tests.background import Background
 from tests.servers import node_command
@@ -96,7 +96,7 @@ def ask_owner(cluster: Cluster, key: str | bytes, *arguments: Argument) -> Reply
     return ask(cluster.owner_of(first.call("CLUSTER", "KEYSLOT", key)), *arguments)
 
 
-def count_blocked(node: ClusterNode) -> int:
+def count_blocked(node: ServerProcess) -> int:
     """Return how many clients wait in a blocking command, or for the end of a pause."""
     return int(node.info("clients")["blocked_clients"])
 

@@ -87,11 +87,20 @@ class AsyncConnection:
         replies: list[Reply] = []
         for start in range(0, len(queue), MAX_IN_FLIGHT):
             batch = queue[start : start + MAX_IN_FLIGHT]
-            with self._expect("answer", self._timeout + extra_timeout):
-                stream = await self._open()
-                await stream.send_all(encode_requests(batch))
-                replies += [await read_reply(stream, self._reader) for _ in batch]
+            replies += await self.exchange(encode_requests(batch), len(batch), extra_timeout)
         return replies
+
+    async def exchange(self, wire: bytes, count: int, extra_timeout: float = 0.0) -> list[Reply]:
+        """Like :meth:`pipeline`, for ``count`` encoded requests, which are all sent at once."""
+        with self._expect("answer", self._timeout + extra_timeout):
+            stream = await self._open()
+            await stream.send_all(wire)
+            return [await read_reply(stream, self._reader) for _ in range(count)]
+
+    async def read(self) -> Reply:
+        """Return the next reply without sending anything, as is needed after a push message."""
+        with self._expect("answer", self._timeout):
+            return await read_reply(await self._open(), self._reader)
 
     async def send(self, *words: Word) -> None:
         """Send a request whose answer is read by :meth:`receive`."""

@@ -273,10 +273,10 @@ class FileWriter:
 
     __slots__ = ("size", "_files", "_descriptor", "_sync_bytes", "_unsynced")
 
-    def __init__(self, files: Files, path: str, sync_bytes: int = 0) -> None:
+    def __init__(self, files: Files, path: str, sync_bytes: int = 0, mode: int = 0o644) -> None:
         self.size = 0
         self._files = files
-        self._descriptor = files.create(path)
+        self._descriptor = files.create(path, mode)
         self._sync_bytes = sync_bytes
         self._unsynced = 0
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import random
 import signal
@@ -17,8 +16,6 @@ from typing import Any
 import pytest
 
 from sentrio.node.client.connection import AsyncConnection
-from sentrio.node.rdb.reader import RdbReader
-from sentrio.node.structures.collection import Limits
 from sentrio.testing import SENTRIO, ClusterNode, scale_timeout, wait_until
 from tests.clusters import (
     Books,
@@ -30,7 +27,6 @@ from tests.clusters import (
     run_tool,
 )
 from tests.conftest import StartServer, require_oracle
-from tests.keyspaces import CODECS
 from tests.servers import node_command
 from tests.suites import long
 from tests.tags import tags_of
@@ -194,41 +190,6 @@ def test_what_does_not_answer(shared: list[ClusterNode], start_oracle: StartServ
         os.kill(alone.pid, signal.SIGCONT)
     assert silent.code == 3
     assert "no answer within 0.2 s" in silent.stdout
-
-
-def test_backup(shared: list[ClusterNode], masters: list[ClusterNode], tmp_path: Path) -> None:
-    keys: dict[bytes, bytes] = {}
-    for node in masters:
-        keys |= fill(node, sorted(node.view().own.slot_set)[:3], 20)
-    folder = tmp_path / "nightly" / "2026-12-19"  # is created
-    outcome = run_tool("backup", shared[5].endpoint, str(folder), "--json")
-    assert outcome.code == 0, outcome
-    files = outcome.document["files"]
-    assert sorted(path.name for path in folder.iterdir()) == sorted([*files.values(), "nodes.json"])
-    layout = json.loads((folder / "nodes.json").read_text())
-    assert len(layout) == 6
-    assert sum(node["slots_count"] for node in layout) == 16384
-    found: set[bytes] = set()
-    for name in files.values():
-        found |= keys_of_file(folder / name)
-    assert found == set(keys)
-    assert run_tool("backup", shared[5].endpoint, str(folder)).code == 0
-    (folder / "redis-node-of-a-deposed-master.rdb").touch()
-    mixed = run_tool("backup", shared[5].endpoint, str(folder))
-    assert mixed.code == 4
-    assert "redis-node-of-a-deposed-master.rdb" in mixed.stdout + mixed.stderr
-    (tmp_path / "file").write_text("")
-    refused = run_tool("backup", shared[5].endpoint, str(tmp_path / "file" / "backup"))
-    assert refused.code == 1
-    assert "Cannot create" in refused.stdout + refused.stderr
-
-
-def keys_of_file(path: Path) -> set[bytes]:
-    """Return the keys of an RDB file, as our own reader finds them."""
-    reader = RdbReader(CODECS, Limits())
-    records = reader.feed(path.read_bytes())
-    assert reader.finished
-    return {record.key for record in records}
 
 
 # Moving slots.

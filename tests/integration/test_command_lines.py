@@ -68,23 +68,19 @@ STAGES: Final = {
     "Monitoring a cluster": "start_cluster 3 10.0.0.{1,2,3,4,5,6}:7000",
     "Shards are masters": "wait_for eval 'redis-cli -p 26379 SENTINEL MASTERS | grep b91e'",
     "Sentinels: `sentrio sentinel`": "start_redis 10.0.0.1 6379",
-    "Backup": """
+    "Take a backup": """
         name_hosts 127.0.0.1 node-1
         start_cluster 2 127.0.0.1:700{1,2}
         redis-cli -c -p 7001 SET greeting hello
         redis-cli -p 7001 FUNCTION LOAD \\
             $'#!lua name=shop\\nredis.register_function("greet", function() return "hi" end)'""",
-    "Restore": """
-        ls -l --full-time backup/* >backup.before
-        # As the save points of the temporary server would during a long import.
-        while sleep 0.2; do redis-cli -p 7777 SAVE; done &
+    "Restore a backup": """
         name_hosts 10.2.0.1 new-node
         start_cluster 1 10.2.0.1:7001""",
+    "Restore RDB files": """
+        redis-cli -h new-node -p 7001 GET greeting | grep hello || return
+        redis-cli -h new-node -p 7001 FCALL greet 0 | grep hi""",
     "Scaling and moving": """
-        redis-cli -c -h new-node -p 7001 GET greeting | grep hello || return
-        redis-cli -h new-node -p 7001 FCALL greet 0 | grep hi || return
-        ls -l --full-time backup/* | diff - backup.before || return
-        end_servers
         start_cluster 3 10.0.0.{1,2,3}:6379
         start_redis 10.0.0.7 6379 --cluster-enabled yes
         start_redis 10.0.1.7 6379 --cluster-enabled yes""",

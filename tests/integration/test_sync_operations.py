@@ -39,7 +39,7 @@ def test_check_and_top_follow_a_shard_that_loses_a_member_for_good(tmp_path: Pat
             return found["ok"], found["shards"][0]["guarantee"], kinds
 
         assert check() == (True, "replicas", set())
-        assert read_json("cluster", "backup", master.endpoint, str(tmp_path))["complete"]
+        assert read_json("cluster", "backup", master.endpoint, str(tmp_path))["done"]
         assert b"order:1" in next(tmp_path.glob("*.rdb")).read_bytes()
         replica.pause()
         master.kill()

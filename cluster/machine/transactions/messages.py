@@ -103,6 +103,11 @@ class TransactionRequest:
             self.steps.append((argv[at], argv[at + 2 : end]))
             at = end
 
+    @property
+    def only_locks(self) -> bool:
+        """Whether it takes or releases shared locks, and does nothing else."""
+        return not self.steps and self.ending in (KEEP, RELEASE) and not any(self.locks.values())
+
 
 def make_request(
     txid: bytes, mode: bytes, locks: Locks, ending: bytes, slots: list[int], is_logged: bool

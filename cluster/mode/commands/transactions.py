@@ -26,7 +26,8 @@ SYNTAX: Final = (
     "id:string mode=<TRY | WAIT | MORE> shared:string exclusive:string "
     "ending=<KEEP | RELEASE | PREPARE | COMMIT> slots:string [step:string [step:string ...]]"
 )
-# A coordinator acts for other users, and chooses which of its steps are checked.
+# A coordinator acts for other users, and chooses which of its steps are checked. A backup only
+# takes shared locks, for which the right to the command is enough.
 NEEDS_ALL_RIGHTS: Final = b"NOPERM Only a user with all rights may coordinate transactions"
 
 
@@ -61,11 +62,11 @@ class TransactionCommands(ClusterFamily):
     def transaction(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return a status, the fencing token, and the replies of the steps."""
         transactions = self._mode.transactions
-        if not ctx.user.unlimited:
-            raise ReplyError(NEEDS_ALL_RIGHTS)
         assert ctx.running is not None
         try:
             request = TransactionRequest(argv)
+            if not ctx.user.unlimited and not request.only_locks:
+                raise ReplyError(NEEDS_ALL_RIGHTS)
             if request.ending in (PREPARE, COMMIT) and not ctx.running.flags & WRITE:
                 raise ValueError("its ending needs CLUSTER TRANSACTION")
             return Encoded(transactions.receive(ctx, request))

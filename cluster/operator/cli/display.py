@@ -135,12 +135,12 @@ class Display:
 
     @contextmanager
     def progress(self, what: str, slots: int, keys: int) -> Iterator[ProgressMeter]:
-        """Show the progress of a move of ``slots`` slots with about ``keys`` keys."""
+        """Show the progress of work on about ``keys`` keys, and on ``slots`` slots unless 0."""
         if self.terminal and not self.as_json:
             bar = Progress(
                 TextColumn("{task.description}"),
                 BarColumn(),
-                TextColumn("{task.fields[slots]}/{task.fields[of]} slots"),
+                TextColumn("{task.fields[slots]}/{task.fields[of]} slots" if slots else ""),
                 TextColumn("{task.completed:.0f}/{task.total:.0f} keys"),
                 _Rate(),
                 TimeRemainingColumn(),
@@ -150,7 +150,8 @@ class Display:
                 task = bar.add_task(what, total=max(keys, 1), slots=0, of=slots)
                 meter = ProgressMeter(self, what, slots, keys, bar, task)
                 yield meter
-                bar.update(task, completed=max(keys, 1), slots=meter.slots_done)
+                total = max(keys, meter.keys_done, 1)
+                bar.update(task, completed=total, total=total, slots=meter.slots_done)
         else:
             meter = ProgressMeter(self, what, slots, keys)
             yield meter
@@ -231,10 +232,8 @@ class ProgressMeter:
 
     def describe(self) -> str:
         """Return the progress as one line."""
-        line = (
-            f"{self._what}: {self.slots_done}/{self._slots} slots, "
-            f"{self._keys_shown}/{self._keys} keys, {self.rate:.0f} keys/s"
-        )
+        slots = f"{self.slots_done}/{self._slots} slots, " if self._slots else ""
+        line = f"{self._what}: {slots}{self._keys_shown}/{self._keys} keys, {self.rate:.0f} keys/s"
         if self.rate > 0 and self._keys > self._keys_shown:
             line += f", {format_seconds((self._keys - self._keys_shown) / self.rate)} left"
         return line
@@ -242,8 +241,9 @@ class ProgressMeter:
     def finish(self) -> None:
         """Print the totals."""
         self.seconds = trio.current_time() - self._begin
+        slots = f"{self.slots_done} slots and " if self._slots else ""
         self._display.say(
-            f"{self._what}: {self.slots_done} slots and {self.keys_done} keys in "
+            f"{self._what}: {slots}{self.keys_done} keys in "
             f"{format_seconds(self.seconds)} ({self.rate:.0f} keys/s)"
         )
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
 import click
@@ -37,11 +38,7 @@ class CommandRunner:
 
     def __init__(self, options: dict[str, Any], entry: Address) -> None:
         self.network = take_network(options)
-        self.display = Display(
-            as_json=options.pop("as_json"),
-            yes=options.pop("yes", False),
-            dry_run=options.pop("dry_run", False),
-        )
+        self.display = make_display(options)
         self._askpass = options.pop("askpass")
         credentials = Credentials(options.pop("user"), options.pop("password"))
         if credentials.user and not credentials.password and not self._askpass:
@@ -77,28 +74,8 @@ class CommandRunner:
         return await self.display.ask(question, log_in, variable, hidden=True)
 
     def __call__(self, work: Callable[[], Awaitable[Outcome]]) -> None:
-        """Do the work, print its outcome, and end the process with the exit code."""
-        code = EXIT_DONE
-        try:
-            outcome = trio.run(self._work, work)
-        except BaseException as raised:
-            error = find_failure(raised)
-            if isinstance(error, ErrorReply):
-                error = Failed(f"{error.origin}: {error.text}")
-            if isinstance(error, EXPECTED_ERRORS):
-                code, text = get_exit_code(error), str(error)
-            elif isinstance(error, KeyboardInterrupt):
-                code = EXIT_INTERRUPTED
-                text = "Interrupted. Run the same command again to continue."
-            else:
-                raise error from None
-            self.display.bad(text)
-            self.display.emit({"error": text, "exit_code": code})
-        else:
-            document, ok = outcome if isinstance(outcome, tuple) else (outcome, True)
-            code = EXIT_DONE if ok else EXIT_PROBLEMS
-            self.display.emit(document)
-        click.get_current_context().exit(code)
+        """Log in, and continue as :func:`run_command`."""
+        run_command(partial(self._work, work), self.display)
 
     async def _work(self, work: Callable[[], Awaitable[Outcome]]) -> Outcome:
         try:
@@ -106,3 +83,37 @@ class CommandRunner:
             return await work()
         finally:
             self.pool.close()
+
+
+def make_display(options: dict[str, Any]) -> Display:
+    """Remove the options for output and questions from ``options``, and return the display."""
+    return Display(
+        as_json=options.pop("as_json"),
+        yes=options.pop("yes", False),
+        dry_run=options.pop("dry_run", False),
+    )
+
+
+def run_command(work: Callable[[], Awaitable[Outcome]], display: Display) -> None:
+    """Do a command's work, print its outcome, and end the process with the exit code."""
+    code = EXIT_DONE
+    try:
+        outcome = trio.run(work)
+    except BaseException as raised:
+        error = find_failure(raised)
+        if isinstance(error, ErrorReply):
+            error = Failed(f"{error.origin}: {error.text}")
+        if isinstance(error, EXPECTED_ERRORS):
+            code, text = get_exit_code(error), str(error)
+        elif isinstance(error, KeyboardInterrupt):
+            code = EXIT_INTERRUPTED
+            text = "Interrupted. Run the same command again to continue."
+        else:
+            raise error from None
+        display.bad(text)
+        display.emit({"error": text, "exit_code": code})
+    else:
+        document, ok = outcome if isinstance(outcome, tuple) else (outcome, True)
+        code = EXIT_DONE if ok else EXIT_PROBLEMS
+        display.emit(document)
+    click.get_current_context().exit(code)

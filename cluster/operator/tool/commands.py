@@ -15,7 +15,9 @@ from sentrio.cluster.operator.tool.move_options import OWNER, REPORT, STRAY
 from sentrio.cluster.operator.tool.options import (
     SLOTS,
     WEIGHT,
+    backup_options,
     confirmation_options,
+    journal_option,
     migration_options,
     sentinel_option,
     take_move_options,
@@ -283,13 +285,7 @@ def del_node(entry: Address, node: str, drain: bool, **options: Any) -> None:
 @click.option(
     "--new-plan", is_flag=True, help="Make a new plan, even if a reshard was interrupted."
 )
-@click.option(
-    "--journal",
-    "folder",
-    type=click.Path(path_type=Path, file_okay=False),
-    show_default="~/.local/state/sentrio",
-    help="Where to keep the plan until it is complete.",
-)
+@journal_option
 @migration_options
 @confirmation_options
 @common_options
@@ -550,19 +546,97 @@ def import_(
     "backup",
     exit_codes=EXIT_CODES,
     examples={
-        "sentrio cluster backup 7000 backup": "Save all data to the folder `backup`.",
+        "sentrio cluster backup 7000 backup": "Save all data to the new folder `backup`.",
     },
 )
 @click.argument("entry", type=ADDRESS)
 @click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
+@click.option(
+    "--max-pause",
+    type=click.FloatRange(min=0, min_open=True, max=10),
+    default=2.0,
+    show_default=True,
+    metavar="SECONDS",
+    help="How long writes may be paused while the masters fork. If that is not enough, they "
+    "continue, and the backup tries again.",
+)
+@backup_options
 @click.option("--dry-run", is_flag=True, help="Show the files without writing them.")
 @common_options
-def backup_(entry: Address, folder: Path, **options: Any) -> None:
-    """Save a snapshot of each master to FOLDER.
+def backup_(
+    entry: Address,
+    folder: Path,
+    max_pause: float,
+    users: bool,
+    stall_timeout: float,
+    **options: Any,
+) -> None:
+    """Save a cluster or a single server to FOLDER.
 
-    The folder also gets the layout of the cluster, as nodes.json.
+    The backup has the keys and functions of all shards as of one instant, the users, and a manifest
+    with checksums.
     """
-    from sentrio.cluster.operator.tool import backup
+    from sentrio.cluster.operator.tool.backup import saving
 
+    request = saving.BackupRequest(folder, users, max_pause, stall_timeout)
     runner = start_run(options, entry)
-    runner(lambda: backup.back_up(runner.pool, folder, runner.display))
+    runner(lambda: saving.back_up(runner.pool, request, runner.display))
+
+
+@cluster.command(
+    exit_codes=EXIT_CODES,
+    examples={
+        "sentrio cluster restore --verify backup": "Check the backup in the folder `backup`.",
+        "sentrio cluster restore 7000 backup --flush --yes": "Replace all data by that backup.",
+        "sentrio cluster restore 7000 backup/shard-1.rdb --replace --yes": (
+            "Add the keys of one RDB file to the existing ones."
+        ),
+    },
+)
+@click.argument("words", metavar="ENTRY PATH...", type=click.Path(), nargs=-1, required=True)
+@click.option("--verify", is_flag=True, help="Only check the backup. ENTRY is not needed.")
+@click.option(
+    "--replace",
+    is_flag=True,
+    help="Accept a target with data, and overwrite the keys and libraries that the backup has.",
+)
+@click.option("--flush", is_flag=True, help="First delete all keys and libraries of the target.")
+@backup_options
+@journal_option
+@confirmation_options
+@common_options
+def restore(
+    words: tuple[str, ...],
+    verify: bool,
+    replace: bool,
+    flush: bool,
+    users: bool,
+    stall_timeout: float,
+    folder: Path | None,
+    **options: Any,
+) -> None:
+    """Load a backup into a cluster or a single server.
+
+    PATH is the folder of a backup, an RDB file of Sentrio, Redis or Valkey, or a folder of such
+    files. All of it is verified before anything is written. The target may have any number of
+    shards. If a restore was interrupted, this continues it.
+    """
+    from sentrio.cluster.operator.cli.run import make_display, run_command
+    from sentrio.cluster.operator.tool import journal
+    from sentrio.cluster.operator.tool.backup import restoring
+
+    if replace and flush:
+        raise click.UsageError("--replace and --flush cannot be combined.")
+    has_entry = len(words) > 1 and not (verify and Path(words[0]).exists())
+    if not has_entry and not verify:
+        raise click.UsageError("Name the target and the backup, or use --verify.")
+    entry = ADDRESS(words[0]) if has_entry else None
+    paths = [Path(word) for word in words[has_entry:]]
+    if verify or entry is None:
+        display = make_display(options)
+        run_command(lambda: restoring.verify_only(paths, display), display)
+    else:
+        state = folder or journal.default_folder()
+        request = restoring.RestoreRequest(paths, replace, flush, users, stall_timeout, state)
+        runner = start_run(options, entry)
+        runner(lambda: restoring.restore(runner.pool, request, runner.display))

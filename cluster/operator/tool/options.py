@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any, Final
 
 import click
@@ -51,6 +52,35 @@ def confirmation_options(function: F) -> F:
     options = [
         click.option("--yes", is_flag=True, help="Carry out the plan without asking."),
         click.option("--dry-run", is_flag=True, help="Show the plan without carrying it out."),
+    ]
+    return add_options(function, options)
+
+
+def journal_option(function: F) -> F:
+    """Add the option of commands that continue an interrupted run."""
+    return click.option(
+        "--journal",
+        "folder",
+        type=click.Path(path_type=Path, file_okay=False),
+        show_default="~/.local/state/sentrio",
+        help="Where to record the work until it is complete.",
+    )(function)
+
+
+def backup_options(function: F) -> F:
+    """Add the options of `backup` and `restore`."""
+    options = [
+        click.option(
+            "--users/--no-users", default=True, show_default=True, help="Include the ACL users."
+        ),
+        click.option(
+            "--stall-timeout",
+            type=click.FloatRange(min=0, min_open=True),
+            default=120.0,
+            show_default=True,
+            metavar="SECONDS",
+            help="How long to wait for a failover, a slot move or a busy server.",
+        ),
     ]
     return add_options(function, options)
 

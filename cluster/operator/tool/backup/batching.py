@@ -1,0 +1,250 @@
+"""The work that a restore does for each key: counting it, and encoding its commands.
+
+This module is compiled, and does no I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import chain
+from typing import Final
+
+from sentrio.cluster.machine.slots import key_slot
+from sentrio.node.keyspace.data_type import TypeRegistry
+from sentrio.node.protocol.resp import encode_request
+from sentrio.node.protocol.slots import SLOTS, iterate_slots
+from sentrio.node.rdb.payload import dump
+from sentrio.node.rdb.reader import Record
+from sentrio.node.structures.collection import Collection
+
+BATCH_BYTES: Final = 16 << 20
+"""The size of a batch. The larger it is, the more keys of one slot share an MSET."""
+MAX_WRITE_BYTES: Final = 64 << 10
+"""A write is complete at this size, so that no MSET holds up a server's other clients."""
+MAX_RESTORE_BYTES: Final = 1 << 20
+"""A collection that takes more memory is sent element by element, for the same reason."""
+KEY_OVERHEAD_BYTES: Final = 16  # the framing of a key and its value in a request
+
+
+class KeyFilter:
+    """Decides which records of a file count: those in ``slots`` (as bits), unless superseded."""
+
+    __slots__ = ("superseded", "_accepted")
+
+    def __init__(self, slots: int) -> None:
+        self.superseded: set[tuple[int, bytes]] = set()  # database and key
+        self._accepted = [False] * SLOTS
+        for slot in iterate_slots(slots):
+            self._accepted[slot] = True
+
+    def find_slot(self, record: Record) -> int:
+        """Return the slot of a record that counts, or -1."""
+        slot = key_slot(record.key)
+        if not self._accepted[slot]:
+            return -1
+        return -1 if self.superseded and (record.db, record.key) in self.superseded else slot
+
+
+class Inventory:
+    """What the records of one file contain, and so demand of a target.
+
+    by_slot            the number of keys in each slot
+    by_database        the same by database
+    strays             the number of records that do not count
+    expired            the number of keys whose deadline is before ``now``, in Unix milliseconds
+    examples           a key of each RDB type in which collections would be saved
+    max_string_bytes   the length of the longest string value
+    """
+
+    __slots__ = (
+        *("by_slot", "by_database", "strays", "expired", "examples", "max_string_bytes"),
+        *("_types", "_filter", "_now"),
+    )
+
+    def __init__(self, types: TypeRegistry, key_filter: KeyFilter, now: int) -> None:
+        self.by_slot = [0] * SLOTS
+        self.by_database: dict[int, int] = {}
+        self.strays = 0
+        self.expired = 0
+        self.examples: dict[int, bytes] = {}
+        self.max_string_bytes = 0
+        self._types = types
+        self._filter = key_filter
+        self._now = now
+
+    def add(self, records: list[Record]) -> None:
+        """Count records."""
+        for record in records:
+            slot = self._filter.find_slot(record)
+            if slot < 0:
+                self.strays += 1
+                continue
+            self.by_slot[slot] += 1
+            self.by_database[record.db] = self.by_database.get(record.db, 0) + 1
+            if record.deadline is not None and record.deadline <= self._now:
+                self.expired += 1
+            value = record.value
+            if isinstance(value, Collection):
+                self.examples[self._types.codecs.of(value).choose_type(value, False)] = record.key
+            elif len(value) > self.max_string_bytes:
+                self.max_string_bytes = len(value)
+
+
+class Write:
+    """Encoded requests for one slot: how many they are, and how many keys they complete."""
+
+    __slots__ = ("slot", "wire", "requests", "keys")
+
+    def __init__(self, slot: int, wire: bytes, requests: int, keys: int) -> None:
+        self.slot = slot
+        self.wire = wire
+        self.requests = requests
+        self.keys = keys
+
+
+class Batch:
+    """Consecutive records of one file and one database.
+
+    writes       those of all keys but the large ones. Each may be repeated, in any order
+    large        the records for :func:`split_large_key`
+    persistent   how many of the keys cannot expire
+    end          the number of the file's records up to the end of this batch
+    """
+
+    __slots__ = ("database", "writes", "large", "keys", "persistent", "end")
+
+    def __init__(self, database: int) -> None:
+        self.database = database
+        self.writes: list[Write] = []
+        self.large: list[Record] = []
+        self.keys = 0
+        self.persistent = 0
+        self.end = 0
+
+
+class _SlotBuffer:
+    """The keys of one slot that are in no write yet."""
+
+    __slots__ = ("mset", "requests", "keys", "size")
+
+    def __init__(self) -> None:
+        self.mset = [b"MSET"]
+        self.requests: list[bytes] = []
+        self.keys = 0
+        self.size = 0
+
+
+class BatchBuilder:
+    """Divides the records of one file into batches, leaving out the first ``start`` records.
+
+    Strings without a deadline are grouped by slot into MSETs, which cost a server a fraction of one
+    command per key. Every request replaces its key.
+    """
+
+    __slots__ = ("_types", "_filter", "_start", "_position", "_batch", "_size", "_buffers")
+
+    def __init__(self, types: TypeRegistry, key_filter: KeyFilter, start: int) -> None:
+        self._types = types
+        self._filter = key_filter
+        self._start = start
+        self._position = 0  # the number of records so far
+        self._batch = Batch(0)
+        self._size = 0  # of the batch, in bytes
+        self._buffers: list[_SlotBuffer | None] = [None] * SLOTS
+
+    def add(self, records: list[Record]) -> list[Batch]:
+        """Take the next records, and return the batches that they complete."""
+        complete: list[Batch] = []
+        for record in records:
+            slot = self._filter.find_slot(record) if self._position >= self._start else -1
+            if slot >= 0:
+                if record.db != self._batch.database or self._size >= BATCH_BYTES:
+                    complete += self.finish()
+                    self._batch.database = record.db
+                self._add(slot, record)
+            self._position += 1
+        return complete
+
+    def finish(self) -> list[Batch]:
+        """Complete the current batch, and return it unless it is empty."""
+        batch = self._batch
+        if not batch.keys:
+            return []
+        for slot in range(SLOTS):
+            self._flush(slot)
+        batch.end = self._position
+        self._batch = Batch(batch.database)
+        self._size = 0
+        return [batch]
+
+    def _add(self, slot: int, record: Record) -> None:
+        batch = self._batch
+        value = record.value
+        batch.keys += 1
+        if record.deadline is None:
+            if not isinstance(value, Collection) or not value.has_expiring_elements():
+                batch.persistent += 1
+        if isinstance(value, Collection) and value.memory > MAX_RESTORE_BYTES:
+            batch.large.append(record)
+            self._size += value.memory
+            return
+        buffer = self._buffers[slot]
+        if buffer is None:
+            buffer = self._buffers[slot] = _SlotBuffer()
+        size = 0
+        if isinstance(value, bytes) and record.deadline is None:
+            buffer.mset.append(record.key)
+            buffer.mset.append(value)
+            size = len(record.key) + len(value) + KEY_OVERHEAD_BYTES
+        else:
+            for request in self._make_requests(record):
+                wire = encode_request(request)
+                buffer.requests.append(wire)
+                size += len(wire)
+        buffer.keys += 1
+        buffer.size += size
+        self._size += size
+        if buffer.size >= MAX_WRITE_BYTES:
+            self._flush(slot)
+
+    def _make_requests(self, record: Record) -> list[list[bytes]]:
+        key, value = record.key, record.value
+        deadline = _format_deadline(record)
+        if isinstance(value, bytes):
+            return [[b"SET", key, value, b"PXAT", deadline]]
+        # Redis and Valkey do not read each other's payloads of hashes with fields that expire.
+        portable, rest = self._types.of(value).make_portable(key, value)
+        payload = dump(self._types.codecs, portable, False)
+        return [[b"RESTORE", key, deadline, payload, b"REPLACE", b"ABSTTL"], *rest]
+
+    def _flush(self, slot: int) -> None:
+        buffer = self._buffers[slot]
+        if buffer is not None:
+            self._buffers[slot] = None
+            requests = buffer.requests
+            if len(buffer.mset) > 1:
+                requests.append(encode_request(buffer.mset))
+            self._batch.writes.append(Write(slot, b"".join(requests), len(requests), buffer.keys))
+
+
+def split_large_key(types: TypeRegistry, record: Record) -> Iterator[Write]:
+    """Yield the writes that replace a large collection. A retry must start from the first."""
+    key = record.key
+    slot = key_slot(key)
+    expiry = [] if record.deadline is None else [[b"PEXPIREAT", key, _format_deadline(record)]]
+    wires: list[bytes] = []
+    size = 0
+    elements = types.of(record.value).rewrite(key, record.value)
+    for request in chain([[b"UNLINK", key]], elements, expiry):
+        if size >= MAX_WRITE_BYTES:
+            yield Write(slot, b"".join(wires), len(wires), 0)
+            wires = []
+            size = 0
+        wires.append(encode_request(request))
+        size += len(wires[-1])
+    yield Write(slot, b"".join(wires), len(wires), 1)
+
+
+def _format_deadline(record: Record) -> bytes:
+    """Return a deadline as RESTORE takes it: 0 for none, and so at least 1 for any other."""
+    return b"0" if record.deadline is None else b"%d" % max(record.deadline, 1)

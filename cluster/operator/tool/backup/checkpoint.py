@@ -1,0 +1,68 @@
+"""Records how far a restore has come, so that a second run continues it.
+
+Each pair of a backup and a target has one file in the operator's state folder, never in the
+backup's. It exists from before the first write until the restore is complete.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Set as AbstractSet
+from contextlib import suppress
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+from sentrio.node.system.replacement import read_file, replace_file
+
+
+@dataclass(slots=True)
+class Checkpoint:
+    """What the target has acknowledged.
+
+    histories    the replication IDs of the masters that have acknowledged it
+    file         the index of the file in progress; all before it are complete
+    records      the number of that file's records that are complete
+    keys         the number of keys that were written
+    persistent   those of them that cannot expire, and so must still be there
+    """
+
+    histories: list[str]
+    file: int = 0
+    records: int = 0
+    keys: int = 0
+    persistent: int = 0
+
+
+class CheckpointFile:
+    """The checkpoint of the backup with this ``digest``, for the target with these ``ids``.
+
+    A target is recognized by any one of its IDs, since nodes may come and go between two runs.
+    """
+
+    def __init__(self, folder: Path, digest: str, ids: AbstractSet[str]) -> None:
+        self._ids = ids
+        self._prefix = f"restore-{digest[:16]}-"
+        target = hashlib.sha256(" ".join(sorted(ids)).encode()).hexdigest()
+        self.path = folder / f"{self._prefix}{target[:16]}.json"
+
+    def load(self) -> Checkpoint | None:
+        """Return the checkpoint of an unfinished restore, or None if there is no readable one."""
+        for path in sorted(self.path.parent.glob(f"{self._prefix}*.json")):
+            with suppress(OSError, ValueError, KeyError, TypeError):
+                document = json.loads(read_file(str(path)))
+                if not self._ids.isdisjoint(document["target"]):
+                    self.path = path
+                    return Checkpoint(**document["checkpoint"])
+        return None
+
+    def save(self, checkpoint: Checkpoint) -> None:
+        """Save a checkpoint. Raises OSError."""
+        document = {"target": sorted(self._ids), "checkpoint": asdict(checkpoint)}
+        self.path.parent.mkdir(parents=True, exist_ok=True)
+        replace_file(str(self.path), json.dumps(document).encode(), 0o600)
+
+    def clear(self) -> None:
+        """Delete the checkpoint."""
+        with suppress(OSError):
+            self.path.unlink()

@@ -1,0 +1,151 @@
+"""Sends a restore's writes to the masters that own their slots, whichever these are by then."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from functools import partial
+from typing import Final, TypeVar
+
+from sentrio.cluster.machine.slots import key_slot
+from sentrio.cluster.operator.cli.display import Display, ProgressMeter
+from sentrio.cluster.operator.deployment.errors import Failed
+from sentrio.cluster.operator.tool.backup.attempts import Unavailable, gather, is_transient, retry
+from sentrio.cluster.operator.tool.backup.batching import Batch, Write, split_large_key
+from sentrio.cluster.operator.tool.backup.servers import Master, Servers
+from sentrio.cluster.operator.tool.backup.verification import TYPES
+from sentrio.cluster.operator.tool.mover import format_key
+from sentrio.node.client.address import Address
+from sentrio.node.client.errors import ErrorReply
+from sentrio.node.protocol.resp import take_requests
+from sentrio.node.protocol.slots import iterate_slots
+from sentrio.node.rdb.reader import Record
+
+T = TypeVar("T")
+
+WINDOW_BYTES: Final = 512 << 10
+"""What a master is sent before its replies are awaited. Its replicas must keep up with that."""
+MIN_BYTES_PER_SECOND: Final = 256 << 10
+"""The slowest transfer that does not time out. One string may have hundreds of megabytes."""
+
+
+class WritesLost(Failed):
+    """A master has been replaced or restarted, and may lack writes that it had acknowledged."""
+
+
+class Loader:
+    """Follows the target's masters through failovers and slot moves.
+
+    ``histories`` are the replication IDs of the masters that have acknowledged writes so far. All
+    methods raise WritesLost, and Failed if a master refuses a write or none is found for
+    ``stall_timeout`` seconds.
+    """
+
+    def __init__(
+        self, servers: Servers, histories: Iterable[str], stall_timeout: float, display: Display
+    ) -> None:
+        self.histories = set(histories)
+        self.masters: list[Master] = []
+        self._servers = servers
+        self._stall_timeout = stall_timeout
+        self._display = display
+        self._owners: dict[int, Address] = {}  # by slot
+        self._is_current = False  # `masters` and `_owners` have worked since they were found
+
+    async def run(self, attempt: Callable[[], Awaitable[T]]) -> T:
+        """Call ``attempt`` until it succeeds. After a failure, find the masters again."""
+
+        async def attempt_with_current_masters() -> T:
+            if not self._is_current:
+                await self.find_masters()
+            self._is_current = False
+            result = await attempt()
+            self._is_current = True
+            return result
+
+        return await retry(attempt_with_current_masters, self._stall_timeout, self._display)
+
+    async def find_masters(self) -> None:
+        """Update ``masters``. Raises Unavailable and Unreachable, too."""
+        self.masters = await self._servers.find_masters()
+        self._owners = {
+            slot: master.address for master in self.masters for slot in iterate_slots(master.slots)
+        }
+        for master in self.masters:
+            is_new = self.histories and master.slots and master.history not in self.histories
+            if is_new and not master.has_all_acknowledged_writes:
+                raise WritesLost(f"{master.name} has become a master or restarted")
+        self.histories = {master.history for master in self.masters}
+
+    async def send(self, batch: Batch, meter: ProgressMeter) -> None:
+        """Return when the masters have acknowledged all keys of a batch."""
+        pending = dict.fromkeys(batch.writes)
+
+        async def send_share(share: tuple[Address, list[Write]]) -> None:
+            address, writes = share
+            for window in _split_windows(writes):
+                await self._send_window(address, batch.database, window)
+                for write in window:
+                    del pending[write]
+                meter.add(keys=sum(write.keys for write in window))
+
+        async def send_pending() -> None:
+            shares: dict[Address, list[Write]] = {}
+            for write in pending:
+                shares.setdefault(self._find_owner(write.slot), []).append(write)
+            await gather(send_share, shares.items())
+
+        await self.run(send_pending)
+        for record in batch.large:
+            await self.run(partial(self._send_large_key, record))
+            meter.add(keys=1)
+
+    def _find_owner(self, slot: int) -> Address:
+        if slot not in self._owners:
+            raise Unavailable(f"The slot {slot} has no master")
+        return self._owners[slot]
+
+    async def _send_large_key(self, record: Record) -> None:
+        address = self._find_owner(key_slot(record.key))
+        for window in _split_windows(split_large_key(TYPES, record)):
+            await self._send_window(address, record.db, window)
+        # A server that had stalled may still execute requests of an earlier attempt, after this one
+        # has begun. Only a list takes the same element twice.
+        if TYPES.of(record.value).name == "list":
+            async with self._servers.pool.connected(address, record.db) as connection:
+                if await connection.call("LLEN", record.key) > len(record.value):
+                    raise Unavailable(f"The list {format_key(record.key)} has extra elements")
+
+    async def _send_window(self, address: Address, database: int, window: Sequence[Write]) -> None:
+        """Send writes to a master. Raises Unavailable and Unreachable if they must be repeated."""
+        wire = b"".join([write.wire for write in window])
+        count = sum(write.requests for write in window)
+        async with self._servers.pool.connected(address, database) as connection:
+            replies = await connection.exchange(wire, count, len(wire) / MIN_BYTES_PER_SECOND)
+        for index, reply in enumerate(replies):
+            if isinstance(reply, ErrorReply):
+                if is_transient(reply):
+                    raise Unavailable(f"{address}: {reply.text}")
+                requests: list[list[bytes]] = []
+                take_requests(wire, len(wire), requests)
+                raise Failed(
+                    f"{address} refuses the key {format_key(_find_key(requests[index]))}: "
+                    f"{reply.text.rstrip('.')}. Fix that, and run the command again to continue."
+                )
+
+
+def _split_windows(writes: Iterable[Write]) -> Iterator[list[Write]]:
+    window: list[Write] = []
+    size = 0
+    for write in writes:
+        window.append(write)
+        size += len(write.wire)
+        if size >= WINDOW_BYTES:
+            yield window
+            window = []
+            size = 0
+    if window:
+        yield window
+
+
+def _find_key(request: list[bytes]) -> bytes:
+    return request[2 if request[0] == b"XGROUP" else 1]

@@ -1,0 +1,134 @@
+"""The manifest of a backup: its files with their checksums, and the slots of each shard.
+
+It is written last, so a folder without one has no complete backup. Its own `sha256` covers all
+other fields, since a wrong slot range would silently drop keys.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.node.protocol.slots import find_ranges, parse_range
+
+MANIFEST_NAME: Final = "manifest.json"
+USERS_NAME: Final = "users.acl"
+SHARD_NAME: Final = "shard-{}.rdb"
+FORMAT: Final = 1
+FILE_MODE: Final = 0o600
+
+
+@dataclass(frozen=True, slots=True)
+class FileEntry:
+    """A file in the backup's folder. ``size`` is in bytes."""
+
+    name: str
+    size: int
+    sha256: str
+
+    @classmethod
+    def of(cls, name: str, content: bytes) -> FileEntry:
+        """Return the entry of a file with this content."""
+        return cls(name, len(content), hashlib.sha256(content).hexdigest())
+
+
+@dataclass(frozen=True, slots=True)
+class ShardEntry:
+    """The snapshot of one master.
+
+    ``slots`` are those that it owned, and ``importing`` those that were moving to it key by key,
+    both as bits. Keys of other slots were invisible to clients. The other fields are only for
+    information: ``keys`` is the count in the master's INFO.
+    """
+
+    file: FileEntry
+    slots: int
+    importing: int
+    keys: int
+    master: str
+    product: str
+
+
+@dataclass(frozen=True, slots=True)
+class Manifest:
+    """A complete backup. ``created`` is the instant of its data, in ISO 8601."""
+
+    created: str
+    shards: list[ShardEntry]
+    users: FileEntry | None
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the content of the manifest's file."""
+        document = {
+            "format": FORMAT,
+            "created": self.created,
+            "shards": [_encode_shard(shard) for shard in self.shards],
+            "users": _encode_file(self.users) if self.users else None,
+        }
+        return {**document, "sha256": _hash(document)}
+
+
+def read_manifest(path: Path) -> Manifest:
+    """Read a manifest's file. Raises OSError, and Refused if it is damaged or too new."""
+    try:
+        document = json.loads(path.read_bytes())
+        if document.pop("sha256") != _hash(document):
+            raise ValueError("its checksum does not match")
+        if document["format"] != FORMAT:
+            raise Refused(f"{path} has format {document['format']}. Use a newer Sentrio.")
+        users = document["users"]
+        shards = [_decode_shard(shard) for shard in document["shards"]]
+        return Manifest(document["created"], shards, _decode_file(users) if users else None)
+    except (ValueError, KeyError, TypeError, AttributeError) as error:
+        fault = error if isinstance(error, ValueError) else "it is not a manifest"
+        raise Refused(
+            f"{path} is damaged: {fault}. Use another copy, or name the RDB files themselves."
+        ) from None
+
+
+def _hash(document: dict[str, Any]) -> str:
+    return hashlib.sha256(json.dumps(document, sort_keys=True).encode()).hexdigest()
+
+
+def _encode_file(entry: FileEntry) -> dict[str, Any]:
+    return {"file": entry.name, "bytes": entry.size, "sha256": entry.sha256}
+
+
+def _decode_file(fields: dict[str, Any]) -> FileEntry:
+    if Path(fields["file"]).name != fields["file"]:
+        raise ValueError("it names a file outside its folder")
+    return FileEntry(fields["file"], fields["bytes"], fields["sha256"])
+
+
+def _encode_shard(shard: ShardEntry) -> dict[str, Any]:
+    return {
+        **_encode_file(shard.file),
+        "slots": _encode_slots(shard.slots),
+        "importing": _encode_slots(shard.importing),
+        "keys": shard.keys,
+        "master": shard.master,
+        "product": shard.product,
+    }
+
+
+def _decode_shard(fields: dict[str, Any]) -> ShardEntry:
+    return ShardEntry(
+        _decode_file(fields),
+        _decode_slots(fields["slots"]),
+        _decode_slots(fields["importing"]),
+        fields["keys"],
+        fields["master"],
+        fields["product"],
+    )
+
+
+def _encode_slots(slots: int) -> list[str]:
+    return [f"{first}-{last}" for first, last in find_ranges(slots)]
+
+
+def _decode_slots(ranges: list[str]) -> int:
+    return sum((2 << last) - (1 << first) for first, last in map(parse_range, ranges))

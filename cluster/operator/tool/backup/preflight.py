@@ -1,0 +1,99 @@
+"""Finds the reasons why a target could not take a backup, before anything is written."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.tool.backup.attempts import gather, is_transient
+from sentrio.cluster.operator.tool.backup.servers import Master, format_slots
+from sentrio.cluster.operator.tool.backup.verification import Contents
+from sentrio.cluster.operator.tool.libraries import read_libraries
+from sentrio.cluster.operator.tool.mover import format_key
+from sentrio.node.client.errors import ErrorReply
+from sentrio.node.rdb.format import HASH_METADATA, STREAM_5
+
+MIN_BULK_LIMIT_BYTES: Final = 1 << 20  # the lowest value of `proto-max-bulk-len`
+# RDB types that not all servers know: a command that came with it, its feature, and who has it.
+NEWER_TYPES: Final = {
+    HASH_METADATA: ("HPEXPIREAT", "fields that expire", "Redis 7.4, Valkey 9"),
+    STREAM_5: ("XNACK", "idempotent producers or released entries", "Redis 8.8"),
+}
+
+
+async def check_target(pool: NodePool, masters: Sequence[Master], contents: Contents) -> None:
+    """Raise Refused if these masters would reject a key. Raises ErrorReply and Unreachable."""
+    if masters[0].is_replica:
+        info = masters[0].info
+        raise Refused(
+            f"{masters[0].name} is a replica. Restore into its master, "
+            f"{info.get('master_host')}:{info.get('master_port')}."
+        )
+    assigned = sum(master.slots for master in masters)
+    for file in contents.files:
+        if missing := file.used_slots & ~assigned:
+            raise Refused(
+                f"{file.path} has keys in the slots {format_slots(missing)}, which no master owns. "
+                "Run `sentrio cluster create` or `sentrio cluster fix` first."
+            )
+
+    async def check(master: Master) -> None:
+        await _check_databases(pool, master, contents)
+        await _check_types(pool, master, contents)
+        await _check_string_size(pool, master, contents)
+
+    await gather(check, [master for master in masters if master.slots])
+
+
+async def find_conflicting_libraries(
+    pool: NodePool, masters: Sequence[Master], contents: Contents
+) -> list[str]:
+    """Return the names of the backup's function libraries that a master has with other code."""
+    libraries = contents.libraries
+    names = set()
+    for master in masters if libraries else ():
+        async with pool.connected(master.address) as connection:
+            present = await read_libraries(connection)
+        names |= {name for name, code in present.items() if libraries.get(name, code) != code}
+    return sorted(name.decode() for name in names)
+
+
+async def _check_databases(pool: NodePool, master: Master, contents: Contents) -> None:
+    last = max(contents.databases, default=0)
+    if not last:
+        return
+    reply, _ = await pool.pipeline(master.address, [["SELECT", last], ["SELECT", 0]])
+    if isinstance(reply, ErrorReply):
+        if is_transient(reply):
+            raise reply
+        directive = "cluster-databases" if master.member else "databases"
+        raise Refused(
+            f"The backup has keys in database {last}, which {master.name} refuses: {reply.text}. "
+            f"The target needs `{directive} {last + 1}` or more."
+        )
+
+
+async def _check_types(pool: NodePool, master: Master, contents: Contents) -> None:
+    examples = {kind: key for f in contents.files for kind, key in f.inventory.examples.items()}
+    for kind in examples.keys() & NEWER_TYPES.keys():
+        command, feature, servers = NEWER_TYPES[kind]
+        (reply,) = await pool.pipeline(master.address, [["COMMAND", "INFO", command]])
+        if reply == [None]:
+            raise Refused(
+                f"The key {format_key(examples[kind])} has {feature}, which {master.name} "
+                f"({master.product}) does not support. Restore into Sentrio, {servers} or later."
+            )
+
+
+async def _check_string_size(pool: NodePool, master: Master, contents: Contents) -> None:
+    size = max(file.inventory.max_string_bytes for file in contents.files)
+    if size <= MIN_BULK_LIMIT_BYTES:
+        return
+    (reply,) = await pool.pipeline(master.address, [["CONFIG", "GET", "proto-max-bulk-len"]])
+    if isinstance(reply, list) and reply and int(reply[1]) < size:
+        raise Refused(
+            f"The backup has a string of {size} bytes, and {master.name} accepts only "
+            f"{int(reply[1])}. Raise its `proto-max-bulk-len`."
+        )

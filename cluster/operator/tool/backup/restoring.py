@@ -1,0 +1,236 @@
+"""`restore`: loads a verified backup into a cluster or a single server."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+
+from sentrio.cluster.operator.cli.display import Display, ProgressMeter, format_seconds
+from sentrio.cluster.operator.deployment.errors import Failed, Refused, find_failure
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.tool.backup.attempts import gather, retry
+from sentrio.cluster.operator.tool.backup.batching import Batch, BatchBuilder
+from sentrio.cluster.operator.tool.backup.checkpoint import Checkpoint, CheckpointFile
+from sentrio.cluster.operator.tool.backup.loader import Loader, WritesLost
+from sentrio.cluster.operator.tool.backup.preflight import check_target, find_conflicting_libraries
+from sentrio.cluster.operator.tool.backup.servers import Master, Servers
+from sentrio.cluster.operator.tool.backup.users import restore_users
+from sentrio.cluster.operator.tool.backup.verification import TYPES, Contents, verify
+from sentrio.node.client.codec import Word
+
+MAX_COUNTS: Final = 4
+"""How often the keys are counted at the end. A count can miss those that are just moving."""
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreRequest:
+    """The options of `restore`. ``journal`` is the folder for its checkpoint."""
+
+    paths: Sequence[Path]
+    replace: bool
+    flush: bool
+    with_users: bool
+    stall_timeout: float
+    journal: Path
+
+
+async def verify_only(paths: Sequence[Path], display: Display) -> dict[str, Any]:
+    """Verify a backup, and return the JSON document. Raises Refused."""
+    return (await verify(paths, display)).as_json()
+
+
+async def restore(pool: NodePool, request: RestoreRequest, display: Display) -> dict[str, Any]:
+    """Restore a backup, or continue doing so. Return the JSON document.
+
+    Raises Refused or Declined before anything is written, Failed and Unreachable.
+    """
+    for path in request.paths:
+        if request.journal.resolve().is_relative_to(path.resolve()):
+            raise Refused(
+                f"The progress would be recorded in {request.journal}, within the backup. Choose "
+                "another folder with --journal."
+            )
+    servers = await Servers.connect(pool)  # A wrong address or password should show at once.
+    contents = await verify(request.paths, display)
+
+    async def inspect() -> tuple[list[Master], list[str]]:
+        masters = await servers.find_masters()
+        await check_target(pool, masters, contents)
+        return masters, await find_conflicting_libraries(pool, masters, contents)
+
+    masters, conflicts = await retry(inspect, request.stall_timeout, display)
+    work = _Restore(servers, contents, request, display)
+    question = work.plan(masters, conflicts)
+    if display.dry_run:
+        return {**contents.as_json(), "done": False}
+    if question:
+        display.confirm(question)
+    began = trio.current_time()
+    created = await work.run()
+    seconds = trio.current_time() - began
+    display.good(
+        f"Restored in {format_seconds(seconds)}. Keys: {contents.keys}, function libraries: "
+        f"{len(contents.libraries)}, new users: {created}"
+    )
+    return {
+        **contents.as_json(),
+        "done": True,
+        "resumed_at": work.resumed_at,
+        "new_users": created,
+        "seconds": round(seconds, 3),
+    }
+
+
+class _Restore:
+    """One run of a restore. ``resumed_at`` is the number of keys that it has taken as written."""
+
+    def __init__(
+        self, servers: Servers, contents: Contents, request: RestoreRequest, display: Display
+    ) -> None:
+        self.resumed_at = 0
+        self._servers = servers
+        self._contents = contents
+        self._request = request
+        self._display = display
+        self._journal = CheckpointFile(request.journal, contents.digest, servers.ids)
+        self._can_save = True
+        self._start_at(Checkpoint([]))
+
+    def _start_at(self, checkpoint: Checkpoint) -> None:
+        self.resumed_at = checkpoint.keys
+        self._checkpoint = checkpoint
+        self._loader = Loader(
+            self._servers, checkpoint.histories, self._request.stall_timeout, self._display
+        )
+
+    def plan(self, masters: Sequence[Master], conflicts: Sequence[str]) -> str:
+        """Decide where to start, and say so. Return the question to confirm, if there is one.
+
+        ``conflicts`` are the function libraries that would be overwritten. Raises Refused.
+        """
+        request, display = self._request, self._display
+        shards = sum(bool(master.slots) for master in masters)
+        target = f"The cluster ({shards} shards)" if self._servers.is_cluster else masters[0].name
+        keys = sum(master.keys for master in masters)
+        saved = self._journal.load()
+        if request.flush:
+            display.say(f"{target} has {keys} keys. They will be deleted, with all functions.")
+            return "Delete all data, and restore the backup?"
+        if saved is not None and keys >= saved.persistent:
+            display.say(f"Continuing an interrupted restore after {saved.keys} keys.")
+            self._start_at(saved)
+            return ""
+        if not keys and not conflicts:
+            display.say(f"{target} is empty.")
+            return ""
+        has = f"{keys} keys" if keys else f"other code in the libraries {', '.join(conflicts)}"
+        if not request.replace:
+            raise Refused(
+                f"{target} already has {has}. Use --flush to delete its data first, or --replace "
+                "to overwrite only what the backup contains."
+            )
+        display.say(f"{target} has {has}. What the backup contains will be overwritten.")
+        return "Restore the backup over the existing data?"
+
+    async def run(self) -> int:
+        """Write everything, and return the number of users that were created."""
+        while True:
+            try:
+                await self._restore_data()
+                created = await self._loader.run(self._restore_users)
+            except Exception as raised:
+                error = find_failure(raised)
+                if not isinstance(error, WritesLost):
+                    raise
+                self._display.warn(f"{error}, and may have lost writes. Starting over.")
+                self._start_at(Checkpoint([]))
+            else:
+                self._journal.clear()
+                return created
+
+    async def _restore_data(self) -> None:
+        loader = self._loader
+        if self._request.flush:
+            self._journal.clear()  # It must not outlive the keys that it stands for.
+            await self._broadcast("FLUSHALL", "ASYNC")
+            await self._broadcast("FUNCTION", "FLUSH")
+        await loader.run(self._save)
+        for code in self._contents.libraries.values():
+            await self._broadcast("FUNCTION", "LOAD", "REPLACE", code)
+        remaining = self._contents.keys - self._checkpoint.keys
+        with self._display.progress("Restoring", 0, remaining) as meter:
+            # The next batch is encoded while the servers work on the current one.
+            sender, receiver = trio.open_memory_channel[tuple[int, Batch]](0)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._read, sender)
+                nursery.start_soon(self._write, receiver, meter)
+        await self._check_count()
+
+    async def _broadcast(self, *words: Word) -> None:
+        """Send a request to all masters, also to those that may get slots later."""
+
+        async def send(master: Master) -> None:
+            await self._servers.pool.call(master.address, *words)
+
+        await self._loader.run(lambda: gather(send, self._loader.masters))
+
+    async def _read(self, batches: trio.MemorySendChannel[tuple[int, Batch]]) -> None:
+        first, start = self._checkpoint.file, self._checkpoint.records
+        for index, file in list(enumerate(self._contents.files))[first:]:
+            builder = BatchBuilder(TYPES, file.filter, start if index == first else 0)
+            for records in file.read():
+                for batch in builder.add(records):
+                    await batches.send((index, batch))
+                await trio.lowlevel.checkpoint()
+            for batch in builder.finish():
+                await batches.send((index, batch))
+        batches.close()
+
+    async def _write(
+        self, batches: trio.MemoryReceiveChannel[tuple[int, Batch]], meter: ProgressMeter
+    ) -> None:
+        checkpoint = self._checkpoint
+        async for index, batch in batches:
+            await self._loader.send(batch, meter)
+            checkpoint.file, checkpoint.records = index, batch.end
+            checkpoint.keys += batch.keys
+            checkpoint.persistent += batch.persistent
+            await self._save()
+
+    async def _save(self) -> None:
+        self._checkpoint.histories = sorted(self._loader.histories)
+        try:
+            if self._can_save:
+                await trio.to_thread.run_sync(self._journal.save, self._checkpoint)
+        except OSError as error:
+            self._can_save = False
+            self._display.warn(
+                f"Cannot write {self._journal.path}: {error.strerror}. If this restore is "
+                "interrupted, it has to start over with --replace or --flush."
+            )
+
+    async def _check_count(self) -> None:
+        """Raise WritesLost after an unnoticed failover, and Failed if keys are missing."""
+        loader = self._loader
+        expected = self._checkpoint.persistent
+        keys = 0
+        for _ in range(MAX_COUNTS):
+            await loader.run(loader.find_masters)
+            keys = sum(master.keys for master in loader.masters)
+            if keys >= expected:
+                return
+        raise Failed(
+            f"The target has only {keys} keys, although {expected} without a TTL were written. "
+            "They were evicted, or clients have deleted them. Check `maxmemory`, and restore again "
+            "with --flush."
+        )
+
+    async def _restore_users(self) -> int:
+        users = self._contents.users
+        if not users or not self._request.with_users:
+            return 0
+        return await restore_users(self._servers, self._loader.masters[-1], users, self._display)

@@ -1,0 +1,276 @@
+"""Reads a backup, or plain RDB files, to the end: is it intact, and what does it contain?
+
+Files are only ever opened for reading.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import time
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+
+from sentrio.cluster.operator.cli.display import Display, ProgressMeter
+from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.tool.backup.batching import Inventory, KeyFilter
+from sentrio.cluster.operator.tool.backup.manifest import (
+    MANIFEST_NAME,
+    SHARD_NAME,
+    FileEntry,
+    Manifest,
+    ShardEntry,
+    read_manifest,
+)
+from sentrio.cluster.operator.tool.backup.users import Users, parse_users
+from sentrio.cluster.operator.tool.mover import format_key
+from sentrio.node.composition import DATA_TYPES
+from sentrio.node.keyspace.data_type import TypeRegistry
+from sentrio.node.persistence.loading import check_end
+from sentrio.node.protocol.resp import ReplyError
+from sentrio.node.protocol.slots import ALL_SLOTS
+from sentrio.node.rdb.format import RdbError
+from sentrio.node.rdb.reader import RdbReader, Record
+from sentrio.node.replication.payload import MARK_LENGTH
+from sentrio.node.scripting.libraries import parse_library_shebang
+from sentrio.node.structures.collection import Limits
+
+TYPES: Final = TypeRegistry(DATA_TYPES)
+READ_BYTES: Final = 128 << 10
+
+
+class RdbFile:
+    """One RDB file. ``shard`` is its entry in the manifest, if there is one.
+
+    ``sha256``, ``inventory`` and ``libraries`` are complete after :meth:`verify`.
+    """
+
+    def __init__(self, path: Path, shard: ShardEntry | None = None) -> None:
+        self.path = path
+        self.shard = shard
+        self.filter = KeyFilter(shard.slots | shard.importing if shard else ALL_SLOTS)
+        self.sha256 = ""
+        self.inventory = Inventory(TYPES, self.filter, int(time.time() * 1000))
+        self.libraries: dict[bytes, bytes] = {}  # their code by name
+
+    @property
+    def keys(self) -> int:
+        """The number of keys to restore."""
+        return sum(self.inventory.by_database.values())
+
+    @property
+    def used_slots(self) -> int:
+        """The slots in which it has keys, as bits."""
+        return sum(1 << slot for slot, count in enumerate(self.inventory.by_slot) if count)
+
+    async def verify(self, meter: ProgressMeter) -> None:
+        """Check the file's checksums, and decode every value. Raises Refused."""
+        self.sha256 = _check_file(self.path, self.shard.file if self.shard else None)
+        for records in self.read():
+            self.inventory.add(records)
+            meter.add(keys=len(records))
+            await trio.lowlevel.checkpoint()
+
+    def read(self) -> Iterator[list[Record]]:
+        """Yield all records, some at a time, also those that do not count. Raises Refused."""
+        reader = RdbReader(TYPES.codecs, Limits())
+        with _reading(self.path), self.path.open("rb") as file:
+            while not reader.finished and (data := file.read(READ_BYTES)):
+                yield reader.feed(data)
+            check_end(reader)
+            rest = reader.rest + file.read(MARK_LENGTH + 1)
+            self.libraries = {parse_library_shebang(code)[0]: code for code in reader.functions}
+        # `redis-cli --rdb -` leaves the mark that ends the transfer. More may be lost writes.
+        if len(rest) not in (0, MARK_LENGTH):
+            raise Refused(
+                f"{self.path} has more data after its snapshot. If it is an append-only file, "
+                "start a server on a copy, and back up that server."
+            )
+
+
+@dataclass(slots=True)
+class Contents:
+    """A verified backup. ``manifest`` is None for plain RDB files."""
+
+    manifest: Manifest | None
+    files: list[RdbFile]
+    users: Users = field(default_factory=dict)
+
+    @property
+    def keys(self) -> int:
+        """The number of keys, including those that have expired since."""
+        return sum(file.keys for file in self.files)
+
+    @property
+    def databases(self) -> dict[int, int]:
+        """The number of keys in each database that has any."""
+        counts = sum((Counter(file.inventory.by_database) for file in self.files), Counter[int]())
+        return dict(sorted(counts.items()))
+
+    @property
+    def libraries(self) -> dict[bytes, bytes]:
+        """The code of each function library by name. Where files differ, the first one counts."""
+        return {name: code for file in self.files[::-1] for name, code in file.libraries.items()}
+
+    @property
+    def digest(self) -> str:
+        """Identifies the data, wherever the files are."""
+        parts = [file.sha256 for file in self.files] + ["manifest" if self.manifest else "plain"]
+        return hashlib.sha256(" ".join(parts).encode()).hexdigest()
+
+    def as_json(self) -> dict[str, Any]:
+        """Return a summary for `--json`."""
+        return {
+            "created": self.manifest.created if self.manifest else None,
+            "files": {str(file.path): file.keys for file in self.files},
+            "keys": self.keys,
+            "expired": sum(file.inventory.expired for file in self.files),
+            "databases": {str(number): count for number, count in self.databases.items()},
+            "libraries": len(self.libraries),
+            "users": len(self.users),
+        }
+
+
+async def verify(paths: Sequence[Path], display: Display) -> Contents:
+    """Verify the folder of a backup, or RDB files and folders of them, and show what they contain.
+
+    Raises Refused, with the name of the file that is missing, damaged or unreadable.
+    """
+    contents = _find_files(paths)
+    expected = sum(file.shard.keys for file in contents.files if file.shard)
+    with display.progress("Verifying", 0, expected) as meter:
+        for file in contents.files:
+            await file.verify(meter)
+    _resolve_duplicates(contents.files)
+    _describe(contents, display)
+    return contents
+
+
+def _find_files(paths: Sequence[Path]) -> Contents:
+    files = []
+    for path in paths:
+        with _reading(path):
+            if not path.is_dir():
+                files.append(RdbFile(path))
+            elif not (path / MANIFEST_NAME).exists():
+                files += map(RdbFile, _list_plain_files(path))
+            elif len(paths) == 1:
+                return _open_backup(path)
+            else:
+                raise Refused(f"{path} is a whole backup. Restore it on its own.")
+    return Contents(None, files)
+
+
+def _list_plain_files(folder: Path) -> list[Path]:
+    if any(folder.glob(SHARD_NAME.format("*") + "*")):
+        raise Refused(
+            f"{folder / MANIFEST_NAME} is missing, so the backup may be incomplete. To restore its "
+            "RDB files anyway, name them instead of the folder."
+        )
+    found = sorted(path for path in folder.iterdir() if path.suffix == ".rdb")
+    if not found:
+        raise Refused(f"{folder} has neither {MANIFEST_NAME} nor RDB files.")
+    return found
+
+
+def _open_backup(folder: Path) -> Contents:
+    with _reading(folder / MANIFEST_NAME):
+        manifest = read_manifest(folder / MANIFEST_NAME)
+    contents = Contents(
+        manifest, [RdbFile(folder / shard.file.name, shard) for shard in manifest.shards]
+    )
+    if manifest.users:
+        path = folder / manifest.users.name
+        _check_file(path, manifest.users)
+        contents.users = parse_users(path.read_bytes().splitlines())
+    return contents
+
+
+@contextmanager
+def _reading(path: Path) -> Iterator[None]:
+    """Turn the errors of reading a file into Refused."""
+    try:
+        yield
+    except OSError as error:
+        raise Refused(f"Cannot read {path}: {error.strerror}") from None
+    except (RdbError, ReplyError) as error:
+        raise Refused(
+            f"{path} is damaged, or has data that Sentrio does not support: {error}"
+        ) from None
+
+
+def _check_file(path: Path, expected: FileEntry | None) -> str:
+    """Return a file's SHA-256. Raises Refused if the manifest expects another file."""
+    with _reading(path), path.open("rb") as file:
+        digest = hashlib.file_digest(file, "sha256").hexdigest()
+        size = file.tell()
+    if expected and digest != expected.sha256:
+        fault = "its checksum differs from the manifest's"
+        if size != expected.size:
+            fault = f"it has {size} bytes instead of {expected.size}"
+        raise Refused(f"{path} is damaged: {fault}. Use another copy of the backup.")
+    return digest
+
+
+def _resolve_duplicates(files: Sequence[RdbFile]) -> None:
+    """Find the keys that are in two files. Raises Refused unless the manifest says which counts.
+
+    While a slot moves key by key, the target has a key before the source deletes it. Clients use
+    the source's copy for as long as that exists.
+    """
+    seen = shared = 0
+    for file in files:
+        shared |= seen & file.used_slots
+        seen |= file.used_slots
+    holders: dict[tuple[int, bytes], RdbFile] = {}
+    for file in files:
+        for slot, record in _read_slots(file, shared & file.used_slots):
+            name = record.db, record.key
+            other = holders.setdefault(name, file)
+            if other is file:
+                continue
+            if file.shard is None:
+                raise Refused(
+                    f"{other.path} and {file.path} both have the key {format_key(record.key)}. "
+                    "Restore one of them, and then the other with --replace."
+                )
+            holders[name], loser = (file, other) if file.shard.slots >> slot & 1 else (other, file)
+            loser.filter.superseded.add(name)
+            loser.inventory.by_database[record.db] -= 1
+
+
+def _read_slots(file: RdbFile, slots: int) -> Iterator[tuple[int, Record]]:
+    """Yield the records in these slots, each with its slot."""
+    wanted = KeyFilter(slots)
+    for records in file.read() if slots else ():
+        for record in records:
+            if (slot := wanted.find_slot(record)) >= 0:
+                yield slot, record
+
+
+def _describe(contents: Contents, display: Display) -> None:
+    libraries = contents.libraries
+    for file in contents.files:
+        if strays := file.inventory.strays:
+            display.warn(
+                f"{file.path} has {strays} keys in slots that its master did not own. No client "
+                "could read them, and they are left out."
+            )
+        for name, code in file.libraries.items():
+            if code != libraries[name]:
+                display.warn(
+                    f"{file.path} has another version of the function library {name.decode()} "
+                    "than an earlier file, whose version is used."
+                )
+    summary = contents.as_json()
+    what = f"The backup of {summary['created']} is" if contents.manifest else "The RDB files are"
+    expired = f" ({summary['expired']} have expired since)" if summary["expired"] else ""
+    display.good(
+        f"{what} intact. Keys: {contents.keys}{expired}, databases: {len(contents.databases)}, "
+        f"function libraries: {len(libraries)}, users: {len(contents.users)}"
+    )

@@ -1,0 +1,311 @@
+"""`sentrio cluster backup` on real processes: the shards are of one instant, whatever goes on."""
+
+from __future__ import annotations
+
+import json
+import random
+import stat
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from itertools import count
+from pathlib import Path
+from typing import Final
+
+import pytest
+import trio
+
+from sentrio.cluster.machine.slots import key_slot
+from sentrio.cluster.machine.transactions import messages
+from sentrio.cluster.operator.deployment.errors import find_failure
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.tool.backup.attempts import Unavailable
+from sentrio.cluster.operator.tool.backup.servers import Servers
+from sentrio.cluster.operator.tool.backup.write_pause import WritePause
+from sentrio.node.client.address import Address
+from sentrio.node.client.login import Credentials
+from sentrio.node.system.network import SystemNetwork
+from sentrio.testing import Cluster, Sentinels, ServerProcess, scale_timeout, wait_until
+from tests.background import Background
+from tests.backups import back_up, expect, read_strings, restore, running_tool, wait_for_tool
+from tests.clusters import count_blocked
+from tests.conftest import require_newest, require_oracle, require_valkey
+from tests.servers import node_command
+from tests.suites import long
+from tests.wire import OK, Client, Error
+
+ACCOUNTS: Final = [b"account:%d" % number for number in range(30)]
+BALANCE: Final = 1000
+# One key in each of three shards, in the order of the slots.
+FIRST, SECOND, THIRD = STEPS = (b"b", b"c", b"a")
+PAUSE: Final = ("--max-pause", str(min(10, scale_timeout(2))))
+
+
+@pytest.fixture
+def cluster(sentrio_cluster: Cluster) -> Cluster:
+    """Three shards with synchronous replication."""
+    return sentrio_cluster
+
+
+class Teller(Background):
+    """Moves money between accounts through the router, in transactions."""
+
+    def __init__(self, cluster: Cluster, seed: int) -> None:
+        super().__init__()
+        self.done = 0
+        self._router = cluster.router
+        self._random = random.Random(seed)
+
+    def run(self) -> None:
+        with Client(self._router, timeout=60) as client:
+            while not self.stopping.is_set():
+                payer, payee = self._random.sample(ACCOUNTS, 2)
+                amount = b"%d" % self._random.randrange(1, 100)
+                transfer = [[b"DECRBY", payer, amount], [b"INCRBY", payee, amount]]
+                replies = client.pipeline([[b"MULTI"], *transfer, [b"EXEC"]])
+                assert isinstance(replies[-1], list), replies
+                self.done += 1
+
+
+class Stepper(Background):
+    """Writes 1, 2, 3... to each of STEPS in turn, each time after the previous reply."""
+
+    def __init__(self, servers: list[ServerProcess]) -> None:
+        super().__init__()
+        self.done = 0
+        self._servers = servers  # one for each key
+
+    def run(self) -> None:
+        with ExitStack() as stack:
+            clients = [stack.enter_context(Client(each, timeout=60)) for each in self._servers]
+            while not self.stopping.is_set():
+                for client, key in zip(clients, STEPS, strict=True):
+                    assert client("SET", key, self.done + 1) == OK
+                self.done += 1
+
+
+def wait_for_progress(*workers: Teller | Stepper) -> None:
+    before = {worker: worker.done for worker in workers}
+    wait_until(lambda: all(w.done > before[w] or w.has_failed for w in workers), "more writes")
+
+
+def check_order(saved: dict[bytes, bytes], acknowledged: int) -> None:
+    """Assert that a backup has the stepper's writes up to one point, and none after it."""
+    first, second, third = (int(saved[key]) for key in STEPS)
+    assert first >= second >= third >= max(first - 1, acknowledged)
+
+
+@contextmanager
+def running_bank(cluster: Cluster, folder: Path) -> Iterator[Callable[[], None]]:
+    """Run tellers and a stepper. Yield a function that takes a backup, and audits it."""
+    cluster.router.call("MSET", *(word for key in ACCOUNTS for word in (key, BALANCE)))
+    numbers = count()
+    with ExitStack() as stack:
+        tellers = [stack.enter_context(Teller(cluster, seed)) for seed in range(4)]
+        stepper = stack.enter_context(Stepper([cluster.router] * 3))
+
+        def audit() -> None:
+            wait_for_progress(*tellers, stepper)
+            acknowledged = stepper.done
+            place = folder / str(next(numbers))
+            expect(back_up(cluster.nodes[-1], place, *PAUSE))
+            saved = read_strings(place)
+            assert sum(int(saved[key]) for key in ACCOUNTS) == BALANCE * len(ACCOUNTS)
+            check_order(saved, acknowledged)
+
+        yield audit
+
+
+def test_no_transfer_is_torn(cluster: Cluster, tmp_path: Path) -> None:
+    with running_bank(cluster, tmp_path) as audit:
+        for _ in range(12):
+            audit()
+
+
+class Mover(Background):
+    """Moves a quarter of the slots back and forth."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        super().__init__()
+        self.done = 0
+        self._cluster = cluster
+
+    def run(self) -> None:
+        first, second, _ = self._cluster.masters
+        while not self.stopping.is_set():
+            for target in (second, first):
+                self._cluster.reshard(range(4096), to=target)
+                self.done += 1
+
+
+@pytest.mark.parametrize("moves", [2, long(30)])
+def test_no_transfer_is_torn_while_slots_move(cluster: Cluster, tmp_path: Path, moves: int) -> None:
+    with running_bank(cluster, tmp_path) as audit, Mover(cluster) as mover:
+        while mover.done < moves and not mover.has_failed:
+            audit()
+
+
+def test_a_transaction_that_is_committed_but_still_prepared(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    """Its coordinator hangs after the decision, so the prepared shard has to ask for it."""
+
+    def send(client: Client, key: bytes, ending: bytes, slots: list[int]) -> None:
+        locks = {key_slot(key): True}
+        request = messages.make_request(b"t1", messages.TRY, locks, ending, slots, is_logged=True)
+        messages.add_step(request, messages.CONTEXT, [b"0", b"2"])
+        messages.add_step(request, messages.DEFER, [b"SET", key, b"paid"])
+        assert "DONE" in repr(client(*request))
+
+    deciding, prepared, _ = cluster.masters
+    with Client(deciding) as decider, Client(prepared) as participant:
+        send(participant, SECOND, messages.PREPARE, [key_slot(FIRST)])
+        send(decider, FIRST, messages.COMMIT, [key_slot(FIRST), key_slot(SECOND)])
+        expect(back_up(deciding, tmp_path, "--max-pause", "10"))
+    assert read_strings(tmp_path) == {FIRST: b"paid", SECOND: b"paid"}
+
+
+def test_a_slot_that_is_half_moved(tmp_path: Path, node: ServerProcess) -> None:
+    """Each key is restored as clients saw it: from the source if that still had it."""
+    with Cluster.of([node_command()] * 2) as cluster:
+        source, target = cluster.form(2).nodes
+        slot = key_slot(b"b")
+        source.call("MSET", "{b}stays", 1, "{b}moved", 2, "{b}both", "current")
+        target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.id)
+        source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
+        source.call("MIGRATE", target.ip, target.port, "{b}moved", 0, 10_000)
+        source.call("MIGRATE", target.ip, target.port, "{b}both", 0, 10_000, "COPY")
+        source.call("SET", "{b}both", "newer")
+        expect(back_up(source, tmp_path, *PAUSE))
+    assert expect(restore(node, tmp_path)).document["keys"] == 3
+    assert node.call("MGET", "{b}stays", "{b}moved", "{b}both") == ["1", "2", "newer"]
+
+
+def test_a_master_dies_while_it_sends_its_snapshot(cluster: Cluster, tmp_path: Path) -> None:
+    """All shards are saved again, since the others' files would be of an earlier instant."""
+    router, victim = cluster.router, cluster.master_of(SECOND)
+    router.call("MSET", *(word for key in STEPS for word in (key, "before")))
+    router.call("MSET", *(word for number in range(200) for word in (f"{{c}}{number}", 0)))
+    victim.call("CONFIG", "SET", "rdb-key-save-delay", 1_000_000)
+    folder = tmp_path / "backup"
+    words = ["backup", victim.endpoint, str(folder), *PAUSE]
+    with running_tool(*words, state=tmp_path / "state") as tool:
+        wait_until((folder / "shard-2.rdb.part").exists, "the transfer")
+        router.call("MSET", *(word for key in STEPS for word in (key, "after")))
+        with victim.killed():
+            expect(wait_for_tool(tool), text="Waiting")
+    saved = read_strings(folder)
+    assert [saved[key] for key in STEPS] == [b"after"] * 3
+
+
+@pytest.mark.parametrize("kind", [long(Cluster), Sentinels])
+def test_an_unconfirmed_write_is_not_saved(
+    kind: type[Cluster | Sentinels], request: pytest.FixtureRequest, tmp_path: Path
+) -> None:
+    """A failover could still roll it back."""
+    group = request.getfixturevalue(f"sentrio_{kind.__name__.lower()}")
+    master = group.master_of(FIRST) if kind is Cluster else group.master
+    replica = group.replica_of(FIRST) if kind is Cluster else group.replicas[0]
+    master.call("CONFIG", "SET", "sync-replica-timeout", 600_000)
+    with replica.paused(), Client(master) as client:
+        client.send("SET", FIRST, "unconfirmed")
+        expect(back_up(master, tmp_path, "--stall-timeout", "0.01", "--timeout", "0.7"), 1)
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize("find_command", [node_command, require_oracle], ids=["ours", "redis"])
+def test_the_pause_ends_if_the_tool_hangs(find_command: Callable[[], list[str]]) -> None:
+    """A hanging tool is worse than a killed one: its connections stay open."""
+    seconds = min(9.0, scale_timeout(2.5))
+
+    async def pause(server: ServerProcess, writer: Client) -> None:
+        async def work() -> None:
+            writer.send("SET", "key", "new")
+            await trio.sleep(1.2)  # longer than a lock lasts without heartbeats
+            assert count_blocked(server) == 1
+            assert server.call("DBSIZE") == 0  # Reads go on.
+            assert writer.read() == OK  # This blocks all tasks of the tool.
+
+        pool = NodePool(SystemNetwork(), Address(*server.address), Credentials(), seconds)
+        with closing(pool):
+            masters = await (await Servers.connect(pool)).find_masters()
+            await WritePause(pool, masters, seconds).run(work)
+
+    with Cluster.of([find_command()]) as cluster, Client(cluster.form(1)[0]) as writer:
+        with pytest.raises((Unavailable, ExceptionGroup)) as raised:
+            trio.run(pause, cluster[0], writer)
+        assert isinstance(find_failure(raised.value), Unavailable)
+
+
+@pytest.mark.parametrize(
+    "find_command",
+    [node_command, require_oracle, require_valkey, long(require_newest)],
+    ids=["ours", "redis-7", "valkey", "redis-8"],
+)
+def test_order_is_kept_with_default_settings(
+    find_command: Callable[[], list[str]], tmp_path: Path
+) -> None:
+    """These let a master wait 5 s for more replicas before it forks, which no backup may do."""
+    with Cluster.of([find_command()] * 3) as cluster:
+        masters: list[ServerProcess] = [*cluster.form(3).nodes]
+        for master in masters:
+            master.call("CONFIG", "SET", "repl-diskless-sync-delay", 600)
+        with Stepper(masters) as stepper:
+            for number in range(4):
+                wait_for_progress(stepper)
+                acknowledged = stepper.done
+                expect(back_up(masters[0], tmp_path / str(number), *PAUSE))
+                check_order(read_strings(tmp_path / str(number)), acknowledged)
+            wait_for_progress(stepper)
+
+
+def test_a_busy_master_is_awaited_without_a_pause(cluster: Cluster, tmp_path: Path) -> None:
+    master = cluster.master_of(FIRST)
+    master.call("SET", FIRST, 1)
+    master.call("CONFIG", "SET", "rdb-key-save-delay", 60_000_000)
+    master.call("BGSAVE")
+    master.call("CONFIG", "RESETSTAT")
+    try:
+        expect(back_up(master, tmp_path, "--stall-timeout", "0.2"), 1, "writing another snapshot")
+    finally:
+        master.call("BGSAVE", "CANCEL")
+    assert "cmdstat_cluster|transaction_ro" not in master.info("commandstats")
+
+
+def test_a_user_who_may_only_back_up_cannot_coordinate(cluster: Cluster) -> None:
+    master = cluster.masters[0]
+    master.call("ACL", "SETUSER", "saver", "on", ">secret", "+cluster|transaction_ro")
+    shared, exclusive, reading = (
+        messages.make_request(b"t2", messages.TRY, {0: mode}, messages.RELEASE, [], is_logged=False)
+        for mode in (False, True, False)
+    )
+    messages.add_step(reading, messages.READ, [b"GET", FIRST])
+    with Client(master) as client:
+        assert client("AUTH", "saver", "secret") == OK
+        replies = client.pipeline([shared, exclusive, reading])
+    assert [isinstance(reply, Error) for reply in replies] == [False, True, True]
+
+
+def test_the_folder(node: ServerProcess, tmp_path: Path) -> None:
+    node.call("SET", "key", "value")
+    node.call("ACL", "SETUSER", "shop", "on", ">open-sesame")
+    folder = tmp_path / "nightly" / "monday"
+    try:
+        expect(back_up(node, folder, "--dry-run"))
+        assert not folder.exists()
+        manifest = expect(back_up(node, folder)).document["manifest"]
+    finally:
+        node.call("ACL", "DELUSER", "shop")
+    assert json.loads((folder / "manifest.json").read_text()) == manifest
+    modes = {path.name: stat.S_IMODE(path.stat().st_mode) for path in folder.iterdir()}
+    assert modes == dict.fromkeys(["manifest.json", "shard-1.rdb", "users.acl"], 0o600)
+    users = (folder / "users.acl").read_text()
+    assert "user shop on" in users
+    assert "open-sesame" not in users
+    expect(back_up(node, folder), 4, "already has manifest.json")
+    expect(back_up(node, folder / "users.acl" / "below"), 1, "Cannot create")
+
+
+def test_a_full_disk_leaves_no_files(node: ServerProcess, small_disk: Path) -> None:
+    node.call("SET", "key", random.randbytes(2 << 20))
+    expect(back_up(node, small_disk), 1, "No space left")
+    assert list(small_disk.iterdir()) == []

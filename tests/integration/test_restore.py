@@ -1,0 +1,290 @@
+"""`sentrio cluster restore` on real processes."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, Final
+
+import pytest
+import redis
+
+from sentrio.testing import Cluster, Sentinels, Server, ServerProcess, wait_until
+from tests.backups import back_up, expect, restore, running_tool, wait_for_tool
+from tests.clusters import count_blocked, run_tool
+from tests.conftest import StartServer, require_newest, require_oracle, require_valkey
+from tests.servers import node_command
+
+FUTURE_MS: Final = 4_000_000_000_000
+LIBRARY: Final = '#!lua name=shop\nredis.register_function("greet", function() return "hi" end)'
+LARGE: Final = 250  # elements of 5000 bytes, which make a key too large for one RESTORE
+KEYS: Final = 3000  # in the backup of the fixture `saved`
+
+
+def fill(server: ServerProcess, *, field_ttls: bool = True) -> None:
+    """Write keys of all types, small and large, to two databases, and a library."""
+    with server.client(protocol=2) as client:
+        client.function_load(LIBRARY)
+        client.mset({f"string:{number}": number for number in range(500)})
+        client.set(b"\x00\xff{", b"", pxat=FUTURE_MS)
+        client.set("large string", bytes(range(256)) * 5000)
+        for size, width in ((3, 1), (LARGE, 5000)):
+            items = [f"{number:x<{width}}" for number in range(size)]
+            client.rpush(f"list:{size}", *items)
+            client.sadd(f"set:{size}", *items)
+            client.zadd(f"zset:{size}", {item: number / 3 for number, item in enumerate(items)})
+            client.hset(f"hash:{size}", mapping=dict.fromkeys(items, "value"))
+            client.pexpireat(f"set:{size}", FUTURE_MS + size)
+            if field_ttls:
+                client.hpexpireat(f"hash:{size}", FUTURE_MS, items[1])
+            stream = f"stream:{size}"
+            with client.pipeline(transaction=False) as pipeline:
+                for number, item in enumerate(items, 1):
+                    pipeline.xadd(stream, {"item": item}, id=f"{number}-0")
+                pipeline.execute()
+            client.xgroup_create(stream, "packers", "0")
+            client.xreadgroup("packers", "ada", {stream: ">"}, count=2)
+    with server.client(db=9) as client:
+        client.set("string:1", "of another database")
+
+
+def read_all(server: ServerProcess, *, field_ttls: bool = True) -> dict[object, object]:
+    """Return all keys of both databases with their deadlines, and the libraries' code."""
+
+    def read(client: redis.Redis, key: bytes) -> Any:
+        call: Callable[..., Any] = client.execute_command
+        match call("TYPE", key):
+            case b"list":
+                return call("LRANGE", key, 0, -1)
+            case b"set":
+                return sorted(call("SMEMBERS", key))
+            case b"zset":
+                return client.zrange(key, 0, -1, withscores=True)
+            case b"hash":
+                fields = call("HGETALL", key)
+                return fields, field_ttls and client.hpexpiretime(key, *sorted(fields)[:3])
+            case b"stream":
+                groups = [(g["name"], g["last-delivered-id"]) for g in call("XINFO GROUPS", key)]
+                return client.xrange(key), groups, client.xpending(key, "packers")
+        return call("GET", key)
+
+    found: dict[object, object] = {"greeting": server.call("FCALL", "greet", 0)}
+    for database in (0, 9):
+        with server.client(db=database, protocol=2) as client:
+            keys: Any = client.keys()
+            found |= {(database, key): (read(client, key), client.pexpiretime(key)) for key in keys}
+    return found
+
+
+def snapshot_folder(folder: Path) -> dict[str, tuple[bytes, int]]:
+    files = {path.name: (path.read_bytes(), path.stat().st_mtime_ns) for path in folder.iterdir()}
+    return {**files, ".": (b"", folder.stat().st_mtime_ns)}
+
+
+def test_three_shards_onto_four_and_onto_one_server(tmp_path: Path) -> None:
+    """With passwords, TLS and synchronous replication."""
+    folder, state = tmp_path / "backup", tmp_path / "state"
+    with Cluster(password="old", tls=True) as source:
+        fill(source.router)
+        source.router.call("ACL", "SETUSER", "shop", "on", ">sesame", "~string:*", "+get", "(+set)")
+        expected = read_all(source.router)
+        expect(back_up(source.replicas[0], folder))
+    before = snapshot_folder(folder)
+    with Cluster(shards=4, password="new", tls=True) as target:
+        done = expect(restore(target.nodes[0], folder, state=state), text="keep their current")
+        assert (done.document["keys"], done.document["new_users"]) == (len(expected) - 1, 1)
+        with target.killed():
+            pass
+        assert read_all(target.router) == expected  # with the password "new"
+        assert {tuple(node.call("ACL", "USERS")) for node in target.nodes} == {("default", "shop")}
+        with target.master_of("string:1").client(username="shop", password="sesame") as client:
+            assert client.get("string:1") == b"1"
+    with Server() as single:
+        expect(restore(single.nodes[0], folder, "--no-users", state=state))
+        assert read_all(single.nodes[0]) == expected
+        assert single.nodes[0].call("ACL", "USERS") == ["default"]
+    assert snapshot_folder(folder) == before
+    assert list(state.rglob("*.json")) == []
+
+
+@pytest.mark.parametrize(
+    "find_command", [require_oracle, require_newest, require_valkey], ids=["7.0", "8.8", "valkey"]
+)
+def test_to_and_from_other_servers(
+    find_command: Callable[[], list[str]], sentrio_cluster: Cluster, tmp_path: Path
+) -> None:
+    """Their own dump.rdb goes into our cluster, and its backup into them."""
+    field_ttls = find_command is not require_oracle
+    cluster = sentrio_cluster
+    with ServerProcess(find_command(), "--repl-diskless-sync-delay", "0") as other:
+        fill(other, field_ttls=field_ttls)
+        expected = read_all(other, field_ttls=field_ttls)
+        other.call("SAVE")
+        expect(restore(cluster.nodes[0], other.folder / "dump.rdb"))
+        assert read_all(cluster.router, field_ttls=field_ttls) == expected
+        expect(back_up(other, tmp_path / "theirs"))
+        expect(back_up(cluster.nodes[0], tmp_path / "ours"))
+        for name in ("theirs", "ours"):
+            expect(restore(other, tmp_path / name, "--flush", "--yes"))
+            assert read_all(other, field_ttls=field_ttls) == expected
+
+
+@pytest.mark.parametrize(
+    ("request_", "directives", "text"),
+    [
+        (("HSETEX", "key", "EX", 999, "FIELDS", 1, "a", 1), (), "'key' has fields that expire"),
+        (("XADD", "key", "IDMP", "p", "i", "*", "a", 1), (), "'key' has idempotent producers"),
+        (("COPY", "first", "key", "DB", 5), ("--databases", "5"), "`databases 6`"),
+        (("SETRANGE", "key", 2 << 20, "x"), ("--proto-max-bulk-len", "1mb"), "proto-max-bulk-len"),
+    ],
+    ids=["field-ttl", "producers", "database", "string"],
+)
+def test_a_target_that_would_reject_a_key(
+    request_: tuple[str | int, ...],
+    directives: tuple[str, ...],
+    text: str,
+    node: ServerProcess,
+    start_oracle: StartServer,
+    tmp_path: Path,
+) -> None:
+    node.call("SET", "first", 1)
+    node.call(*request_)
+    expect(back_up(node, tmp_path))
+    target = start_oracle(*directives)
+    expect(restore(target, tmp_path), 4, text)
+    assert target.call("DBSIZE") == 0
+
+
+def test_a_target_with_data(start_node: StartServer, tmp_path: Path) -> None:
+    node = start_node()
+    node.call("SET", "both", "saved")
+    node.call("FUNCTION", "LOAD", LIBRARY)
+    expect(back_up(node, tmp_path))
+    node.call("FLUSHALL")
+    node.call("FUNCTION", "LOAD", "REPLACE", LIBRARY.replace("hi", "ho"))
+    expect(restore(node, tmp_path), 4, "other code in the libraries shop")
+    node.call("RPUSH", "both", "newer")
+    node.call("SET", "extra", "newer")
+    expect(restore(node, tmp_path), 4, "already has 2 keys")
+    expect(restore(node, tmp_path, "--flush"), 4, "use --yes")
+    expect(restore(node, tmp_path, "--flush", "--yes", "--dry-run"))
+    expect(restore(node, tmp_path, "--flush", "--yes", "--journal", str(tmp_path)), 4, "within")
+    assert node.call("TYPE", "both") == "list"
+    expect(restore(node, tmp_path, "--replace", "--yes"))
+    assert node.call("MGET", "both", "extra") == ["saved", "newer"]
+    assert node.call("FCALL", "greet", 0) == "hi"
+    expect(restore(node, tmp_path, "--flush", "--yes"))
+    assert node.call("KEYS", "*") == ["both"]
+
+
+@pytest.fixture(scope="module")
+def saved(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A backup of KEYS keys with 3 MB, in three files for the slots of three equal shards."""
+    folder = tmp_path_factory.mktemp("saved")
+    with Cluster.of([node_command()] * 3) as cluster:
+        with cluster.form(3).router.client() as client:
+            client.mset({f"key:{number}": f"{number:01000}" for number in range(KEYS)})
+        expect(back_up(cluster[0], folder))
+    return folder
+
+
+def count_keys(cluster: Cluster) -> int:
+    return sum(master.call("DBSIZE") for master in cluster.masters)
+
+
+def test_a_damaged_backup_writes_nothing(saved: Path, node: ServerProcess, tmp_path: Path) -> None:
+    assert run_tool("restore", "--verify", str(saved)).code == 0
+    last = Path(shutil.copytree(saved, tmp_path / "copy")) / "shard-3.rdb"
+    last.write_bytes(last.read_bytes().replace(b"key:", b"kez:", 1))
+    expect(restore(node, last.parent), 4, f"{last} is damaged")
+    assert node.call("DBSIZE") == 0
+
+
+@contextmanager
+def stuck_restore(
+    entry: ServerProcess, paused: ServerProcess, saved: Path, state: Path
+) -> Iterator[subprocess.Popen[str]]:
+    """Run a restore that has written the first file, and waits for the master of the second."""
+
+    def has_progress() -> bool:
+        files = state.rglob("restore-*.json")
+        return any(json.loads(path.read_text())["checkpoint"]["keys"] for path in files)
+
+    paused.call("CLIENT", "PAUSE", 600_000, "WRITE")
+    with running_tool("restore", entry.endpoint, str(saved), state=state) as tool:
+        wait_until(lambda: has_progress() and count_blocked(paused), "the first file")
+        yield tool
+
+
+@pytest.mark.parametrize("is_emptied", [False, True], ids=["intact", "emptied"])
+def test_a_killed_restore_continues(
+    is_emptied: bool, saved: Path, sentrio_cluster: Cluster, tmp_path: Path
+) -> None:
+    first, second, third = sentrio_cluster.masters
+    state = tmp_path / "state"
+    with stuck_restore(first, second, saved, state) as tool:
+        tool.kill()
+    second.call("CLIENT", "UNPAUSE")
+    if is_emptied:
+        sentrio_cluster.router.call("FLUSHALL")
+    written = first.call("DBSIZE")
+    assert expect(restore(third, saved, state=state)).document["resumed_at"] == written
+    assert count_keys(sentrio_cluster) == KEYS
+    expect(restore(third, saved, state=state), 4, "already has")
+
+
+def test_a_failover_and_a_slot_move(saved: Path, sentrio_cluster: Cluster, tmp_path: Path) -> None:
+    cluster = sentrio_cluster
+    first, second, _ = cluster.masters
+    with stuck_restore(second, second, saved, tmp_path / "state") as tool:
+        cluster.reshard(range(14000, 16384), to=first)
+        with second.killed():
+            done = expect(wait_for_tool(tool), text="Waiting")
+    assert "Starting over" not in done.stderr
+    wait_until(lambda: count_keys(cluster) == KEYS, "all keys, once")
+
+
+def test_writes_that_an_asynchronous_target_loses(saved: Path, tmp_path: Path) -> None:
+    with Cluster.of([node_command()] * 3, "--save", "") as cluster:
+        first, second, third = cluster.form(3).nodes
+        with stuck_restore(third, second, saved, tmp_path / "state") as tool:
+            first.kill()
+            first.start()
+            second.call("CLIENT", "UNPAUSE")
+            expect(wait_for_tool(tool), text="Starting over")
+        assert count_keys(cluster) == KEYS
+
+
+def test_a_failover_within_a_large_key(
+    node: ServerProcess, sentrio_sentinels: Sentinels, tmp_path: Path
+) -> None:
+    """The tool follows a single server to its successor, which has a part of the list."""
+    shop = sentrio_sentinels
+    items = [f"{number:x<5000}" for number in range(2000)]
+    node.call("RPUSH", "list", *items)
+    expect(back_up(node, tmp_path / "backup"))
+    master = shop.master
+    expect(restore(shop.replicas[0], tmp_path / "backup"), 4, "is a replica")
+    words = ["restore", master.endpoint, str(tmp_path / "backup")]
+    with master.slowed(100), running_tool(*words, state=tmp_path / "state") as tool:
+        wait_until(lambda: master.call("LLEN", "list"), "the first elements")
+        with master.killed():
+            expect(wait_for_tool(tool), text="Waiting")
+    assert shop.master.call("LRANGE", "list", 0, -1) == items
+
+
+@pytest.mark.parametrize(("policy", "text"), [("noeviction", "OOM"), ("allkeys-random", "evicted")])
+def test_a_target_without_enough_memory(
+    policy: str, text: str, saved: Path, start_node: StartServer, tmp_path: Path
+) -> None:
+    node = start_node("--maxmemory-policy", policy)
+    node.call("CONFIG", "SET", "maxmemory", int(node.info()["used_memory"]) + 2_000_000)
+    expect(restore(node, saved, state=tmp_path), 1, text)
+    node.call("CONFIG", "SET", "maxmemory", 0)
+    options = ["--flush", "--yes"] if policy != "noeviction" else []
+    expect(restore(node, saved, *options, state=tmp_path))
+    assert node.call("DBSIZE") == KEYS
