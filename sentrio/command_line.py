@@ -57,10 +57,20 @@ class _Programs(CliGroup):
             "cluster",
             "Create, inspect, repair and reshape a cluster of Sentrio or Redis nodes.",
         ),
+        "deploy": (
+            "sentrio.cluster.operator.deploy.command",
+            "deploy",
+            "Write the configuration for a cluster on three hosts or more.",
+        ),
         "down": (
             "sentrio.cluster.operator.up.command",
             "down",
             "Stop the cluster that `sentrio up` runs, in the background or in a terminal.",
+        ),
+        "status": (
+            "sentrio.cluster.operator.top.command",
+            "status",
+            "Summarize the health of a deployment on one screen, and in the exit code.",
         ),
         "top": (
             "sentrio.cluster.operator.top.command",

@@ -133,7 +133,7 @@ def make_hosted_cluster(hosts: Sequence[Host]) -> Cluster:
 class Network:
     """Hosts behind one switch. :meth:`close` removes them."""
 
-    def __init__(self, size: int) -> None:
+    def __init__(self, size: int, subnet: str = SUBNET) -> None:
         prefix = f"sentrio-{os.getpid()}-{next(_numbers)}"
         self._switch = f"{prefix}-switch"
         self.hosts: list[Host] = []
@@ -144,7 +144,7 @@ class Network:
             self._on_switch("link", "add", "bridge", "type", "bridge")
             self._on_switch("link", "set", "bridge", "up")
             for at in range(size):
-                self._plug(Host(f"{prefix}-{at}", f"port{at}", f"{SUBNET}.{at + 1}"))
+                self._plug(Host(f"{prefix}-{at}", f"port{at}", f"{subnet}.{at + 1}"))
         except BaseException:
             self.close()
             raise

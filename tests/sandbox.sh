@@ -195,27 +195,3 @@ kubectl() {
 pytest() {
     return 0
 }
-
-# Starts a server with the unit's config file. On the other machines, Redis plays its part.
-systemctl() {
-    local unit=${*: -1} address
-    local config=/etc/sentrio/${unit#*@}.conf
-    if [[ $unit == sentrio-sentinel ]]; then
-        test -f "/etc/systemd/system/$unit.service" || return
-        (server= && sentrio sentinel "/var/lib/$unit/sentinel.conf") || return
-        redis-cli -p 26379 SENTINEL MASTERS | grep NOAUTH
-        return
-    fi
-    if [[ $unit == sentrio-router ]]; then
-        test -f "/etc/systemd/system/$unit.service" || return
-        (server= && sentrio router /etc/sentrio/router.conf) || return
-        redis-cli -p 6380 PING | grep NOAUTH
-        return
-    fi
-    test -f "/etc/systemd/system/${unit%@*}@.service" || return
-    end_servers
-    sentrio node "$config" --dir "$HOME" --bind-source-addr 10.0.0.1
-    for address in 10.0.0.{2,3} 10.0.1.{1,2,3}; do
-        start_redis "$address" 6379 --cluster-enabled yes --requirepass secret --masterauth secret
-    done
-}

@@ -7,11 +7,9 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.router import cluster_commands
 from sentrio.cluster.router.clients import RouterClients
-from sentrio.cluster.router.directives import refuse_ignored
+from sentrio.cluster.router.directives import read_seeds, refuse_ignored
 from sentrio.cluster.router.router import Router
-from sentrio.node.client.address import parse_address
 from sentrio.node.composition import DATA_TYPES, list_data_groups
-from sentrio.node.config import ConfigFileError
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.guards import STAGE_ROUTE, STAGE_ROUTER_PAUSE
 from sentrio.node.migration import migration
@@ -79,6 +77,7 @@ def compose(
 ) -> Server:
     """Build a router from its configuration. Raises ConfigFileError."""
     refuse_ignored(config)
+    seeds = read_seeds(config)
 
     def build(server: Server) -> list[Component]:
         connections = Connections(server, "standalone", lambda: b"master")
@@ -95,9 +94,6 @@ def compose(
             ServerCommands(server),
             Telemetry(server),
         ]
-        seeds = [parse_address(each) for each in config.text("cluster").split(",") if each]
-        if not seeds:
-            raise ConfigFileError("A router needs the addresses of nodes: --cluster HOST:PORT,...")
         router = Router(server, seeds, connections=connections)
         server.engine.guards.add(STAGE_ROUTE, router.guard.admit)
         for group in REMOTE:

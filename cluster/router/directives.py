@@ -1,12 +1,14 @@
-"""The directives that `sentrio router` refuses, because it could only ignore them."""
+"""What `sentrio router` makes of its directives: its nodes, and those that it must refuse."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.client.url import ServerUrl, parse_address_or_url
 from sentrio.node.config import ConfigFileError, cluster, directives, durability, replication
 
 if TYPE_CHECKING:
+    from sentrio.node.client.address import Address
     from sentrio.node.config import Config
 
 # The sections about data, and those directives in them that concern a router, too.
@@ -23,6 +25,12 @@ NODE_DIRECTIVES: Final = (
     *("tracking-table-max-keys", "router-port"),
     *("slow-read-threshold", "slow-read-max-children", "slow-read-max-memory"),
 )
+# The directives that redis-py's parameters in a URL stand for.
+URL_FILES: Final = {
+    "ssl_ca_certs": "tls-ca-cert-file",
+    "ssl_certfile": "tls-cert-file",
+    "ssl_keyfile": "tls-key-file",
+}
 
 
 def refuse_ignored(config: Config) -> None:
@@ -41,3 +49,20 @@ def refuse_ignored(config: Config) -> None:
                 f"'{name}' has no effect on a router, which keeps no data and has no users. Set it "
                 "on the nodes."
             )
+
+
+def read_seeds(config: Config) -> list[Address]:
+    """Return the nodes in `cluster`, and adopt what their URLs imply. Raises ConfigFileError."""
+    seeds = [parse_address_or_url(word) for word in config.text("cluster").split(",") if word]
+    if not seeds:
+        raise ConfigFileError("A router needs the addresses of nodes: --cluster HOST:PORT,...")
+    for url in [seed for seed in seeds if isinstance(seed, ServerUrl)]:
+        implied = {"masteruser": url.credentials.user, "masterauth": url.credentials.password}
+        if url.is_secure:
+            config.adopt("tls-cluster", True)
+            implied |= {name: url.parameters.get(key, "") for key, name in URL_FILES.items()}
+        for name, value in implied.items():
+            if value:
+                config.adopt(name, value)
+    config.adopt("cluster", ",".join(map(str, seeds)))  # without passwords
+    return seeds

@@ -8,10 +8,13 @@ from typing import TYPE_CHECKING, Final
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router import cluster_commands
 from sentrio.cluster.router.guard import NO_SLOT
+from sentrio.node.client.address import Address
 from sentrio.node.config.router import concerns_routing
+from sentrio.node.engine.component import find_component
 from sentrio.node.protocol.number import parse_integer
-from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
+from sentrio.node.protocol.resp import NO_REPLY, Error, Reply, Verbatim
 from sentrio.node.protocol.slots import SLOTS
+from sentrio.node.services.diagnostics.info import Information
 
 if TYPE_CHECKING:
     from sentrio.cluster.router.broadcasting import Broadcasting
@@ -35,6 +38,7 @@ def add_keyless_handlers(guard: RouterGuard, broadcasting: Broadcasting) -> None
     """Route or refuse these commands."""
     guard.handlers[b"swapdb"] = lambda client, command, argv: NO_SWAP
     guard.handlers[b"debug"] = partial(_route_debug, guard, broadcasting)
+    guard.handlers[b"info"] = partial(_route_info, guard, broadcasting)
     for name in (b"cluster|countkeysinslot", b"cluster|getkeysinslot", b"cluster|flushslot"):
         guard.handlers[name] = partial(_route_by_slot, guard)
     if guard.fallback is None:
@@ -66,6 +70,23 @@ def _route_setting(
 ) -> Reply:
     error = find_error(guard, command, argv)
     return broadcasting.broadcast(client, command, argv) if error is None else error
+
+
+def _route_info(
+    guard: RouterGuard,
+    broadcasting: Broadcasting,
+    client: Client,
+    command: Command,
+    argv: list[bytes],
+) -> Reply:
+    """Answer `INFO router` without the masters: tools use it to find the nodes in an outage."""
+    if [word.lower() for word in argv[1:]] != [b"router"]:
+        return broadcasting.broadcast(client, command, argv)
+    dispatcher = guard.dispatcher
+    nodes = [*(master for _, master in dispatcher.masters()), *dispatcher.slotless_nodes]
+    addresses = ",".join(str(Address(node.host, node.port)) for node in nodes)
+    section = find_component(dispatcher.engine.components, Information).print(["router"])
+    return Verbatim(b"%srouter_nodes:%s\r\n" % (section, addresses.encode()))
 
 
 def _route_by_slot(

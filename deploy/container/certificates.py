@@ -8,20 +8,22 @@ The servers load them by themselves.
 import sys
 from pathlib import Path
 
-import trustme
+from sentrio.cluster.operator.deployment import authority
+from sentrio.cluster.operator.deployment.local.certificates import LOCAL_HOSTS
 
 
 def main(folder: Path, hosts: list[str]) -> None:
     """Write the files, unless they exist."""
     if (folder / "ca.crt").exists():
         return
-    authority = trustme.CA(organization_name="Sentrio")
-    issued = authority.issue_cert(*hosts, "localhost", "127.0.0.1", "::1")
+    issuer = authority.create_authority("Sentrio")
+    names = [*hosts, *LOCAL_HOSTS]
+    issued = authority.issue_certificate(issuer, "server", names, authority.AUTHORITY_DAYS)
     key = folder / "tls.key"
     key.touch(mode=0o600)
-    key.write_bytes(issued.private_key_pem.bytes())
-    (folder / "tls.crt").write_bytes(b"".join(part.bytes() for part in issued.cert_chain_pems))
-    authority.cert_pem.write_to_path(str(folder / "ca.crt"))
+    key.write_bytes(issued.key)
+    (folder / "tls.crt").write_bytes(issued.certificate)
+    (folder / "ca.crt").write_bytes(issuer.certificate)
 
 
 if __name__ == "__main__":

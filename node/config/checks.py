@@ -5,6 +5,7 @@ Each function raises ConfigError for an invalid value.
 
 from typing import Final
 
+from sentrio.node.client.url import parse_address_or_url
 from sentrio.node.config.directive import ConfigError
 from sentrio.node.protocol.client_addresses import IPV4_BITS, IPV6_BITS, is_ip
 from sentrio.node.protocol.ports import MAX_PORT
@@ -77,11 +78,17 @@ def check_client_ipv6(address: str) -> None:
 
 
 def check_nodes(text: str) -> None:
-    """Check a list of addresses with ports, separated by commas."""
-    for address in text.split(",") if text else []:
-        host, _, port = address.rpartition(":")
+    """Check a list of URLs or of addresses with ports, separated by commas."""
+    for word in text.split(",") if text else []:
+        if "://" in word:
+            try:
+                parse_address_or_url(word)
+            except ValueError as error:
+                raise ConfigError(str(error)) from None
+            continue
+        host, _, port = word.rpartition(":")
         if not host or not port.isdecimal() or not 0 < int(port) <= MAX_PORT:
-            raise ConfigError(f"'{address}' is not an address. Use host:port")
+            raise ConfigError(f"'{word}' is not an address. Use host:port")
 
 
 def check_node_name(name: str) -> None:

@@ -11,7 +11,8 @@ ROUTER: Final[list[Directive]] = [
     Text(
         "cluster",
         "",
-        "Nodes from which `sentrio router` learns of the others, as `host:port,host:port`.",
+        "Nodes from which `sentrio router` learns of the others, as `host:port,host:port`. "
+        "A `redis://` or `rediss://` URL also sets the login and TLS for them.",
         mutable=False,
         absent_if_empty=True,
         check=check_nodes,

@@ -87,6 +87,12 @@ def check(node: ClusterNode, *words: str) -> Outcome:
     return run_tool("check", node.endpoint, *words)
 
 
+def check_strictly(node: ClusterNode, *words: str) -> Outcome:
+    """Treat warnings as problems, except those that every cluster of a test has."""
+    ignored = [f"--ignore={kind}" for kind in ("placement", "persistence", "no-failover")]
+    return check(node, "--strict", *ignored, *words)
+
+
 def list_errors(outcome: Outcome) -> list[str]:
     """Return the kinds of errors of `check`. There may be a warning while a replica resyncs."""
     return [each["kind"] for each in outcome.document["findings"] if each["severity"] == "error"]
@@ -137,13 +143,14 @@ def test_create_again_is_done_already(shared: list[ClusterNode]) -> None:
 
 
 def test_looking_around(shared: list[ClusterNode], masters: list[ClusterNode]) -> None:
-    wait_until(lambda: check(shared[4], "--strict").code == 0, "the replicas")
+    wait_until(lambda: check_strictly(shared[4]).code == 0, "the replicas")
     sound = check(shared[4])
     assert sound.code == 0, sound
     assert "All 16384 slots are covered" in sound.stdout
     document = check(shared[4], "--json").document
     assert document["ok"] is True
-    assert document["findings"] == []
+    assert [each["kind"] for each in document["findings"]] == ["placement", "persistence"]
+    assert check(shared[4], "--strict").code == 1
     assert len(document["nodes"]) == 6
     fill(masters[0], [min(masters[0].view().own.slot_set)], 5)
     info = run_tool("info", shared[0].endpoint, "--json").document
@@ -606,7 +613,7 @@ def test_fix_without_masters_only_if_told(small: list[ClusterNode]) -> None:
     assert contents(small[:2]) == keys
     assert abs(len(small[0].view().own.slot_set) - len(small[1].view().own.slot_set)) <= 2
     assert run_tool("del-node", small[1].endpoint, dead, "--yes").code == 0
-    assert check(small[0], "--strict").code == 0
+    assert check_strictly(small[0]).code == 0
     small[2].restart()
 
 

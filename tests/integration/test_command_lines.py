@@ -12,6 +12,7 @@ from tests.conftest import require_program
 from tests.pages import (
     PAGES,
     PRELUDE,
+    PRODUCTION_GUIDE,
     CommandLine,
     change,
     find_obstacle,
@@ -23,7 +24,10 @@ from tests.suites import long
 
 # `create` makes the cluster that the other examples of `sentrio cluster` use.
 EXAMPLES: Final = sorted(list_examples(), key=lambda line: line.page == "sentrio cluster --help")
-LINES: Final = [*(line for page in PAGES for line in list_command_lines(page)), *EXAMPLES]
+LINES: Final = [
+    *(line for page in PAGES if page != PRODUCTION_GUIDE for line in list_command_lines(page)),
+    *EXAMPLES,
+]
 
 # Pages that share a sandbox, in this order. Each other page has its own.
 TOGETHER: Final = (
@@ -46,7 +50,6 @@ STAGES: Final = {
         done""",
     "Faults": "end_servers",
     "Shell completion": "mkdir -p ~/.config/fish",
-    "On servers": "mkdir -p /etc/systemd/system",
     "A single server, or a master with replicas": """
         # Each of the two machines reaches the other one from its own address.
         ip route add local 10.0.0.1 dev lo src 10.0.0.2
@@ -101,6 +104,7 @@ STAGES: Final = {
         printf '%s\\n' 'protected-mode no' 'sentinel monitor shop 10.0.0.1 6379 1' >sentinel.conf
         redis-sentinel sentinel.conf --daemonize yes
         wait_for redis-cli -h 10.0.0.1 -p 26379 PING""",
+    "sentrio status": "start_cluster 1 127.0.0.1:7000",
     "sentrio down": """
         sentrio up --wait
         command sentrio up --wait --port auto --dir srv/test""",
@@ -135,7 +139,6 @@ STAND_INS: Final = {
     "docker-compose": "It needs a Docker engine. test_compose.py runs it where there is one.",
     "kubectl": "It needs a Kubernetes cluster. test_manifests.py checks the manifests.",
     "pytest": ".ci/run runs it.",
-    "systemctl": "It needs systemd as the first process. test_deployment.py checks the units.",
 }
 
 

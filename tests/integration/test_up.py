@@ -135,7 +135,7 @@ def test_it_comes_stays_and_goes(command: str, tmp_path: Path) -> None:
         with up(command, port, folder) as second:
             assert second.process.wait(scale_timeout(LIMIT)) == 4
             assert "is already running" in second.output
-            assert f"sentrio top 127.0.0.1:{port}" in second.output
+            assert f"sentrio top --dir {folder}" in second.output
             assert f"sentrio down --dir {folder}" in second.output
         await_sentinels(port)
         # A replica without data would not be promoted.
@@ -159,9 +159,9 @@ def test_it_comes_stays_and_goes(command: str, tmp_path: Path) -> None:
         assert all(line[2] == ":" for line in first.output.splitlines())  # each line has a time
     assert listeners(port) == []
     assert (folder / ".gitignore").read_text() == "*\n"
-    with up(command, port, folder, "--shards", "4") as other:
+    with up(command, port, folder, "--replicas", "2") as other:
         assert other.process.wait(scale_timeout(LIMIT)) == 4
-        assert f"--shards 3 --replicas 1 --port {port}" in other.output
+        assert f"--replicas 1 --port {port}" in other.output
     with up(command, port, folder, "--sentinels", "0") as again:
         again.wait_for("Connect with")
         assert "Sentinel" not in again.output

@@ -1,10 +1,9 @@
-"""Kubernetes manifests and systemd units: what they refer to exists, and is consistent."""
+"""Kubernetes manifests: what they refer to exists, and is consistent."""
 
 from __future__ import annotations
 
 import json
 import os
-import shlex
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -20,7 +19,6 @@ from tests.installation import ROOT
 
 Object = dict[str, Any]
 FOLDER: Final = ROOT / "deploy" / "kubernetes"
-UNITS: Final = ROOT / "deploy" / "systemd"
 VERSIONS: Final = {
     **dict.fromkeys(("ConfigMap", "Secret", "Service"), "v1"),
     "PodDisruptionBudget": "policy/v1",
@@ -227,48 +225,3 @@ def test_each_pod_has_a_port_for_clients_outside() -> None:
         announced = config.formatted("cluster-announce-for").decode()
         assert announced.endswith(f" 0.0.0.0/0 203.0.113.5 {port['nodePort']}")
         assert " 10.0.0.0/8 * * " in f" {announced} "
-
-
-def commands() -> Iterator[tuple[str, list[str]]]:
-    """Yield the name of each unit, and the command that it runs."""
-    for path in sorted(UNITS.iterdir()):
-        (line,) = [line for line in path.read_text().splitlines() if line.startswith("ExecStart=")]
-        yield path.name, shlex.split(line.removeprefix("ExecStart="))
-
-
-def test_units_start_what_notifies_systemd() -> None:
-    for name, (program, role, path, *options) in commands():
-        assert program == "/opt/sentrio/bin/sentrio"
-        assert path.endswith(".conf")
-        assert name == ("sentrio@.service" if role == "node" else f"sentrio-{role}.service")
-        config = make_config()
-        # The folder is created by systemd.
-        words = [word.replace("/var/lib/sentrio/%i", "/tmp") for word in options]
-        config.read_options([os.fsencode(word) for word in words])
-        assert config.text("supervised") == "systemd"
-        assert not config.boolean("daemonize")
-        text = (UNITS / name).read_text()
-        for line in ("Type=notify", "Restart=always", "NoNewPrivileges=yes"):
-            assert f"\n{line}\n" in text
-
-
-def test_systemd_accepts_the_units(tmp_path: Path) -> None:
-    analyze = require("systemd-analyze")
-    names = []
-    for path in UNITS.iterdir():
-        name = path.name.replace("@", "@6379")
-        # The program need not be installed on the machine that runs this test.
-        text = path.read_text().replace("/opt/sentrio/bin/sentrio", "/bin/true")
-        (tmp_path / path.name).write_text(text)
-        (tmp_path / name).write_text(text)
-        names.append(name)
-    done = subprocess.run(
-        [analyze, "verify", *(f"./{name}" for name in names)],
-        cwd=tmp_path,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert done.returncode == 0, done.stderr
-    # The output may also contain messages about other units of the machine.
-    assert "sentrio" not in done.stderr, done.stderr

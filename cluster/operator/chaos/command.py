@@ -15,6 +15,7 @@ import click
 
 from sentrio.cluster.operator.chaos.schedule import KINDS, Fault, generate_schedule
 from sentrio.cluster.operator.cli.options import (
+    DEFAULT_FOLDER,
     auth_options,
     make_context_settings,
     take_network,
@@ -27,7 +28,8 @@ from sentrio.cluster.operator.deployment.errors import (
     run_reporting_errors,
 )
 from sentrio.help import CliCommand
-from sentrio.node.client.address import LOOPBACK, Address, parse_address
+from sentrio.node.client.address import LOOPBACK, Address
+from sentrio.node.client.url import parse_address_or_url
 
 if TYPE_CHECKING:
     from sentrio.cluster.operator.chaos.report import ChaosReport
@@ -49,7 +51,7 @@ def parse_kinds(_context: click.Context, _option: click.Parameter, text: str) ->
 def parse_entries(_context: click.Context, _option: click.Parameter, text: str) -> list[Address]:
     """Parse a list of addresses such as `10.0.0.1:7000,10.0.0.2:7000`."""
     try:
-        return [parse_address(word).on(LOOPBACK) for word in text.replace(",", " ").split()]
+        return [parse_address_or_url(word).on(LOOPBACK) for word in text.replace(",", " ").split()]
     except ValueError as error:
         raise click.BadParameter(str(error)) from None
 
@@ -76,7 +78,7 @@ def parse_entries(_context: click.Context, _option: click.Parameter, text: str) 
     "--dir",
     "folder",
     type=click.Path(path_type=Path, file_okay=False),
-    default=Path("sentrio-cluster"),
+    default=DEFAULT_FOLDER,
     show_default=True,
     help="The folder of a running `sentrio up`.",
 )
@@ -94,7 +96,7 @@ def parse_entries(_context: click.Context, _option: click.Parameter, text: str) 
     callback=parse_entries,
     default="",
     metavar="HOST:PORT,...",
-    help="Inject no faults. Check the cluster of these nodes until standard input ends.",
+    help="Inject no faults. Check the cluster of these nodes or routers until standard input ends.",
 )
 @click.option(
     "--seed",
@@ -220,11 +222,9 @@ def chaos(
     allow_stale: int,
     recovery_timeout: float,
     keep: bool,
-    user: str,
-    password: str,
     is_json: bool,
     svg: Path | None,
-    **encryption: Any,
+    **access: Any,
 ) -> None:
     """Inject faults into a running cluster, and check that its clients lose nothing.
 
@@ -234,6 +234,7 @@ def chaos(
     import trio
 
     from sentrio.cluster.operator.chaos import containers, external, processes, report, run
+    from sentrio.cluster.operator.cli.entry import adopt_url
     from sentrio.cluster.operator.deployment.local import certificates, control
     from sentrio.node.client.login import Credentials
 
@@ -253,8 +254,10 @@ def chaos(
         keep=keep,
     )
 
-    given = take_network(dict(encryption))
-    credentials = Credentials(user, password)
+    if entries:
+        adopt_url(entries[0], access)
+    given = take_network(dict(access))
+    credentials = Credentials(access["user"], access["password"])
 
     def log(text: str) -> None:
         click.echo(text, err=is_json)
@@ -295,7 +298,7 @@ def chaos(
                 "too short"
             )
         network = given
-        if not compose and not encryption["tls"] and (await control.ask(folder, "options"))["tls"]:
+        if not compose and not access["tls"] and (await control.ask(folder, "options"))["tls"]:
             network = certificates.open_local_network(folder, True)
         chaos = run.Chaos(target, settings, faults, unsupported, network, credentials, log)
         return show(await chaos.run(), is_json, svg)

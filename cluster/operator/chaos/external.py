@@ -13,6 +13,7 @@ from sentrio.cluster.operator.chaos.health import SURVEY_TIMEOUT_SECONDS, Health
 from sentrio.cluster.operator.chaos.schedule import ClusterSize
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.deployment.routers import find_entry
 from sentrio.node.client.address import Address
 from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import Connector
@@ -32,6 +33,9 @@ class ExternalTarget:
         """Learn the cluster's size. Raises Unreachable, or Refused after ``limit`` seconds."""
         pool = NodePool(network, self.entries[0], credentials, SURVEY_TIMEOUT_SECONDS)
         with closing(pool):
+            pool.entry = await find_entry(pool, self.entries)
+            if pool.entry not in self.entries:  # they are routers
+                self.entries = [each.address for each in (await pool.survey()).in_order()]
             health = HealthChecker(pool, self.size, self.entries, ())
             await health.survey()
             try:

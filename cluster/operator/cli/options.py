@@ -5,12 +5,17 @@ Shell completion imports this module, so the network modules are imported only o
 
 from __future__ import annotations
 
+import copy
+import re
+import shlex
 from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
-from sentrio.node.client.address import parse_address
+from sentrio.help import CliCommand
+from sentrio.node.client.url import parse_address_or_url
 
 if TYPE_CHECKING:
     from sentrio.node.system.network import Connector
@@ -35,7 +40,51 @@ class ParsedType(click.ParamType):  # type: ignore[type-arg]  # not generic befo
             self.fail(str(error), param, ctx)
 
 
-ADDRESS: Final = ParsedType("address", parse_address)
+ADDRESS: Final = ParsedType("address", parse_address_or_url)
+DEFAULT_FOLDER: Final = Path("sentrio-cluster")
+"""The folder of `sentrio up`."""
+
+
+class EntryCommand(CliCommand):
+    """A command whose argument ENTRY may be left out, even if other arguments follow it."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Parse the arguments with ENTRY, or if they do not fit, without it."""
+        try:
+            return super().parse_args(ctx, list(args))
+        except click.BadParameter as error:
+            shorter = copy.copy(self)
+            shorter.params = [each for each in self.params if each.name != "entry"]
+            if len(shorter.params) == len(self.params) or _is_mistyped_entry(error, args):
+                raise
+            try:
+                rest = CliCommand.parse_args(shorter, ctx, args)
+            except click.UsageError:
+                raise error from None
+            ctx.params["entry"] = None
+            return rest
+
+    def format_usage(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Show ENTRY as optional."""
+        words = self.collect_usage_pieces(ctx)  # retired: ok
+        usage = " ".join("[ENTRY]" if word == "ENTRY" else word for word in words)
+        formatter.write_usage(ctx.command_path, usage)
+
+
+def _is_mistyped_entry(error: click.BadParameter, args: Sequence[str]) -> bool:
+    """Return whether the word in ENTRY's place was meant as an address, although it is none.
+
+    The command must not go on with another cluster then. An existing file is never meant so.
+    """
+    if isinstance(error, click.MissingParameter) or not error.param or error.param.name != "entry":
+        return False
+    word = next((each for each in args if f"'{each}'" in error.message), ":")
+    return word.isdecimal() or (re.search(r"[:.]", word) is not None and not Path(word).exists())
+
+
+def describe_folder(folder: Path) -> str:
+    """Return the option that names the folder of `sentrio up`; empty for the default one."""
+    return "" if folder == DEFAULT_FOLDER else f" --dir {shlex.quote(str(folder))}"
 
 
 def make_context_settings(aliases: Mapping[str, str]) -> dict[str, Any]:
@@ -86,6 +135,14 @@ def common_options(function: F) -> F:
         ),
         click.option(
             "--json", "as_json", is_flag=True, help="Print one JSON document to standard output."
+        ),
+        click.option(
+            "--dir",
+            "up_folder",
+            type=click.Path(path_type=Path, file_okay=False),
+            default=DEFAULT_FOLDER,
+            show_default=True,
+            help="The folder of the `sentrio up` to use if there is no address.",
         ),
     ]
     return auth_options(add_options(tls_options(function), options))

@@ -10,6 +10,7 @@ import click
 import trio
 
 from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.cli.entry import choose_entries
 from sentrio.cluster.operator.cli.options import take_network
 from sentrio.cluster.operator.deployment.errors import (
     EXIT_DONE,
@@ -21,7 +22,8 @@ from sentrio.cluster.operator.deployment.errors import (
     get_exit_code,
 )
 from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.node.client.address import LOOPBACK, Address
+from sentrio.cluster.operator.deployment.routers import find_entry
+from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.login import Credentials
@@ -33,27 +35,36 @@ class CommandRunner:
     """Runs one command: logs in, does the work, prints the outcome, and exits.
 
     The constructor removes the common options from ``options``. Expected errors become a message
-    and an exit code (see `deployment/errors.py`).
+    and an exit code (see `deployment/errors.py`). :mod:`.entry` explains ``entry`` and
+    ``fallback``.
     """
 
-    def __init__(self, options: dict[str, Any], entry: Address) -> None:
+    def __init__(
+        self, options: dict[str, Any], entry: Address | None, fallback: Address | None = None
+    ) -> None:
+        self.entries = choose_entries(entry, options, fallback)
         self.network = take_network(options)
         self.display = make_display(options)
         self._askpass = options.pop("askpass")
         credentials = Credentials(options.pop("user"), options.pop("password"))
         if credentials.user and not credentials.password and not self._askpass:
             raise click.UsageError("--user needs a password: -a, --askpass or SENTRIO_AUTH.")
-        self.pool = NodePool(self.network, entry.on(LOOPBACK), credentials, options.pop("timeout"))
+        self.pool = NodePool(self.network, self.entries[0], credentials, options.pop("timeout"))
 
     def place(self, address: Address) -> Address:
         """Return ``address``, with the entry node's host if it consists of a port only."""
         return address.on(self.pool.entry.host)
 
     async def log_in(self) -> None:
-        """Prompt for the password if --askpass was given. Raises Refused, Unreachable."""
+        """Prompt for the password if --askpass was given, and choose the entry node.
+
+        Raises Refused, Unreachable.
+        """
         if self._askpass:
             user, entry = self.pool.credentials.user, self.pool.entry
             self.pool.credentials = await self.ask_password("Password", user, entry, "SENTRIO_AUTH")
+        if self.entries:
+            self.pool.entry = await find_entry(self.pool, self.entries)
 
     async def ask_password(
         self, question: str, user: str, address: Address, variable: str

@@ -15,7 +15,7 @@ from sentrio.cluster.operator.deployment.retries import TRANSIENT, classify
 from sentrio.cluster.operator.deployment.slot_jobs import DIALECTS, REDIS, Dialect, SlotJob
 from sentrio.cluster.operator.deployment.topology import Member, Topology
 from sentrio.node.client.address import Address, NodeAddress, get_node_id
-from sentrio.node.client.codec import Reply, Request, Word
+from sentrio.node.client.codec import Reply, Request, Word, finish_call
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, StillLoading, Unreachable
 from sentrio.node.client.info import count_keys, parse_info
@@ -98,12 +98,32 @@ class NodePool:
         async with self.connected(address) as connection:
             return await connection.call(*words)
 
+    async def _send_repeatable(self, address: Address, requests: Sequence[Request]) -> list[Reply]:
+        """Like :meth:`pipeline`, but send again at once if a pooled connection turns out closed.
+
+        Sentinels disconnect the clients of a former master, although it is well.
+        """
+        key = (address, get_node_id(address), 0)
+        is_pooled, deadline = bool(self._idle.get(key)), trio.current_time() + self.timeout
+        try:
+            return await self.pipeline(address, requests)
+        except Unreachable:
+            if not is_pooled or trio.current_time() >= deadline:
+                raise
+        for connection in self._idle.pop(key, ()):
+            connection.close()
+        return await self.pipeline(address, requests)
+
     async def call_when_loaded(self, address: Address, *words: Word) -> Reply:
-        """Like :meth:`call`, but retry while the node is loading its data."""
+        """Like :meth:`call`, but retry while the node is loading its data.
+
+        The request may be executed twice.
+        """
         deadline = trio.current_time() + LOADING_TIMEOUT_SECONDS
         while True:
             try:
-                return await self.call(address, *words)
+                (reply,) = await self._send_repeatable(address, [words])
+                return finish_call(address, words, reply)
             except (ErrorReply, StillLoading) as error:
                 is_loading = isinstance(error, StillLoading) or error.code == "LOADING"
                 if not is_loading or trio.current_time() > deadline:
@@ -164,6 +184,16 @@ class NodePool:
             if not isinstance(replies, Unreachable)
         }
 
+    async def fetch_zones(self, members: Iterable[Member]) -> dict[str, str]:
+        """Return the `availability-zone` of each reachable member that has one, by ID."""
+        answers = await self.broadcast(members, [["INFO", "server"]])
+        return {
+            node_id: zone
+            for node_id, replies in answers.items()
+            if not isinstance(replies, Unreachable)
+            and (zone := parse_info(replies[0]).get("availability_zone"))
+        }
+
     async def inspect(self, address: Address, reply_timeout: float | None = None) -> Member:
         """Ask a node for its view of the cluster.
 
@@ -177,7 +207,7 @@ class NodePool:
             ["INFO", "replication"],
         ]
         if reply_timeout is None:
-            replies = await self.pipeline(address, requests)
+            replies = await self._send_repeatable(address, requests)
         else:
             with contextlib.closing(self.open(address, reply_timeout)) as connection:
                 replies = await connection.pipeline(requests)

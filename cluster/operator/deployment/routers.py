@@ -14,6 +14,7 @@ from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.node.client.address import Address, parse_address
 from sentrio.node.client.codec import parse_pairs
 from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.info import parse_info
 
 ROUTER_DOWN: Final = "router-down"
 PING_TIMEOUT_SECONDS: Final = 0.5
@@ -30,6 +31,53 @@ class RouterReport:
     def as_json(self) -> dict[str, Any]:
         """Return the report for `--json`."""
         return {"address": str(self.address), "state": "ok" if self.is_up else "down"}
+
+
+async def find_entry(pool: NodePool, servers: Sequence[Address]) -> Address:
+    """Return one of these servers that answers, or in place of a router one of its nodes.
+
+    Raises Unreachable.
+    """
+    address, nodes = await _find_answering(pool, servers)
+    if not nodes:
+        return address
+    try:
+        return (await _find_answering(pool, nodes))[0]
+    except Unreachable as error:
+        raise Unreachable(
+            f"{address} is a router, and none of its nodes can be reached from here, which this "
+            f"command needs. {error}"
+        ) from None
+
+
+async def _find_answering(
+    pool: NodePool, servers: Sequence[Address]
+) -> tuple[Address, list[Address]]:
+    """Return the first server to answer, and its nodes if it is a router. Raises Unreachable."""
+    found: list[tuple[Address, list[Address]]] = []
+    errors: dict[Address, Unreachable] = {}
+
+    async def ask(server: Address) -> None:
+        try:
+            (reply,) = await pool.pipeline(server, [["INFO", "router"]])
+        except Unreachable as error:
+            errors[server] = error
+        else:
+            nodes = parse_info(reply).get("router_nodes")
+            if nodes == "":
+                errors[server] = Unreachable(f"The router {server} has not found its cluster yet.")
+                return
+            found.append(
+                (server, [parse_address(node) for node in (nodes or "").split(",") if node])
+            )
+            nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        for server in servers:
+            nursery.start_soon(ask, server)
+    if not found:
+        raise errors[servers[0]]
+    return found[0]
 
 
 async def fetch_routers(pool: NodePool, nodes: Iterable[Address]) -> list[RouterReport] | None:

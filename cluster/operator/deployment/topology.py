@@ -77,6 +77,21 @@ class Topology:
             key=lambda member: member.address,
         )
 
+    def lines(self) -> list[NodeLine]:
+        """Return each member's own line, and the entry node's lines for the absent nodes."""
+        return [*(member.me for member in self.members.values()), *self.absent.values()]
+
+    def is_caught_up(self, node_id: str) -> bool:
+        """Return whether a node is a connected replica, and in the in-sync set if it should be."""
+        replica = self.members.get(node_id)
+        master = self.members.get(replica.me.master) if replica else None
+        if replica is None or master is None or replica.is_link_down:
+            return False
+        own, theirs = replica.sync, master.sync
+        if not (own.takes_part and own.is_eligible and theirs.epoch):
+            return True
+        return own.is_member and (own.shard, own.epoch) == (theirs.shard, theirs.epoch)
+
     def replicas_of(self, node_id: str) -> list[Member]:
         """Return the replicas that report this master, sorted by address."""
         return sorted(
@@ -172,18 +187,24 @@ class Topology:
             return f"{self.absent[node_id].address} ({node_id[:8]})"
         return node_id[:8] or "no node"
 
-    def master_with_fewest_replicas(self, exclude: Iterable[str] = ()) -> Member:
+    def master_with_fewest_replicas(self, host: str, exclude: Iterable[str] = ()) -> Member:
         """Return the slot-owning master with the fewest replicas, ignoring the IDs in ``exclude``.
 
-        Raises Refused if there is none.
+        Shards that have no copy on ``host`` are preferred. Raises Refused if there is no master.
         """
         without = set(exclude)
         candidates = [m for m in self.masters() if m.me.slots and m.id not in without]
         if not candidates:
             raise Refused("The cluster has no reachable master with slots")
-        return min(
-            candidates, key=lambda m: (len(set(self.replica_ids(m.id)) - without), m.address)
-        )
+
+        def rank(master: Member) -> tuple[bool, int, Address]:
+            copies = [
+                each for each in (master, *self.replicas_of(master.id)) if each.id not in without
+            ]
+            is_shared = any(each.address.host == host for each in copies)
+            return is_shared, len(set(self.replica_ids(master.id)) - without), master.address
+
+        return min(candidates, key=rank)
 
     def replica_ids(self, node_id: str) -> list[str]:
         """Return the IDs of a master's replicas, including unreachable ones."""

@@ -10,7 +10,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from sentrio.cluster.operator.cli.options import ADDRESS, common_options, make_context_settings
+from sentrio.cluster.operator.cli.options import (
+    ADDRESS,
+    EntryCommand,
+    common_options,
+    make_context_settings,
+)
 from sentrio.cluster.operator.tool.move_options import OWNER, REPORT, STRAY
 from sentrio.cluster.operator.tool.options import (
     SLOTS,
@@ -38,6 +43,17 @@ EXIT_CODES = {
     130: "The command was interrupted by Ctrl-C.",
 }
 
+RISKS = (
+    "placement",
+    "no-failover",
+    "persistence",
+    "password",
+    "settings",
+    "timeouts",
+    "certificate",
+)
+"""The kinds in `deployment/risks.py`, which is too slow to import for shell completion."""
+
 OPTION_ALIASES = {
     "anew": "new-plan",  # retired: ok
     "empty": "drain",
@@ -48,7 +64,11 @@ OPTION_ALIASES = {
 }
 
 
-def start_run(options: dict[str, Any], entry: Address) -> CommandRunner:
+class _Commands(CliGroup):
+    command_class = EntryCommand
+
+
+def start_run(options: dict[str, Any], entry: Address | None) -> CommandRunner:
     """Return the runner for a command, removing the common options from ``options``."""
     from sentrio.cluster.operator.cli.run import CommandRunner
 
@@ -56,7 +76,7 @@ def start_run(options: dict[str, Any], entry: Address) -> CommandRunner:
 
 
 @click.group(
-    cls=CliGroup,
+    cls=_Commands,
     context_settings=make_context_settings(OPTION_ALIASES),
     examples={
         "sentrio cluster check 7000": "Check the cluster of the node on port 7000 of this machine.",
@@ -67,8 +87,10 @@ def start_run(options: dict[str, Any], entry: Address) -> CommandRunner:
 def cluster() -> None:
     """Create, inspect, repair and reshape a cluster of Sentrio or Redis nodes.
 
-    ENTRY is any node of the cluster: host:port, or a port alone on this machine. Other nodes are
-    named by an ID, the beginning of an ID, host:port, or a port alone on the host of ENTRY.
+    ENTRY is any node or router of the cluster: host:port, a port alone on this machine, or a
+    redis:// or rediss:// URL. It defaults to SENTRIO_URL, or else to the cluster that `sentrio up`
+    runs here. Other nodes are named by an ID, the beginning of an ID, host:port, or a port alone on
+    the host of ENTRY.
     """
 
 
@@ -108,6 +130,56 @@ def create(nodes: tuple[Address, ...], replicas: int, **options: Any) -> None:
 @cluster.command(
     exit_codes=EXIT_CODES,
     examples={
+        "sentrio cluster form 7000 7001 7002 7003 7004 7005 --replicas 1": (
+            "Make sure that these six nodes are three masters with a replica each."
+        ),
+    },
+)
+@click.argument("nodes", type=ADDRESS, nargs=-1, required=True)
+@click.option(
+    "--replicas",
+    type=click.IntRange(min=0),
+    default=0,
+    show_default=True,
+    help="Replicas of each master. They are placed in other zones or on other hosts if possible.",
+)
+@click.option(
+    "--prune",
+    is_flag=True,
+    help="Remove the members that are not listed, after moving their slots and roles away.",
+)
+@click.option(
+    "--wait",
+    type=click.FloatRange(min=0),
+    default=0.0,
+    show_default=True,
+    metavar="SECONDS",
+    help="How long to wait for nodes that have not started yet.",
+)
+@migration_options
+@confirmation_options
+@common_options
+def form(
+    nodes: tuple[Address, ...], replicas: int, prune: bool, wait: float, **options: Any
+) -> None:
+    """Make one cluster of these nodes, whatever state they are in.
+
+    This creates the cluster, adds new nodes and moves slots to them, or replaces nodes that have
+    lost their data. It is safe to run whenever a host starts, and on several hosts at once.
+    """
+    from sentrio.cluster.operator.tool import forming, journal
+
+    moves = take_move_options(options, REPORT)
+    runner = start_run(options, nodes[0])
+    runner.entries.clear()  # the first node need not answer yet
+    places = [runner.place(node) for node in nodes]
+    request = forming.FormRequest(places, replicas, journal.default_folder(), prune, wait)
+    runner(lambda: forming.form(runner.pool, request, moves, runner.display))
+
+
+@cluster.command(
+    exit_codes=EXIT_CODES,
+    examples={
         "sentrio cluster check 7000": "Check the cluster of the node on port 7000.",
         "sentrio cluster check 7000 --sentinel 27000": "Also check how a sentinel sees it.",
     },
@@ -120,17 +192,33 @@ def create(nodes: tuple[Address, ...], replicas: int, **options: Any) -> None:
     help="Also look for keys on nodes that do not own their slot.",
 )
 @click.option("--strict", is_flag=True, help="Treat warnings as problems.")
+@click.option(
+    "--ignore",
+    type=click.Choice(RISKS),
+    multiple=True,
+    help="Do not warn of this kind of risk. Can be repeated.",
+)
 @sentinel_option
 @common_options
 def check(
-    entry: Address, stray_keys: bool, strict: bool, sentinel: Address | None, **options: Any
+    entry: Address | None,
+    stray_keys: bool,
+    strict: bool,
+    ignore: tuple[str, ...],
+    sentinel: Address | None,
+    **options: Any,
 ) -> None:
-    """Check the cluster for problems. The exit code is 1 if there are any."""
+    """Check the cluster for problems. The exit code is 1 if there are any.
+
+    It also warns of what will hurt later: copies on one host, no persistence, no password, settings
+    that differ, timeouts that do not fit together, and certificates that are about to expire.
+    """
     from sentrio.cluster.operator.tool import inspection
 
     runner = start_run(options, entry)
     monitor = runner.place(sentinel) if sentinel else None
-    runner(lambda: inspection.check(runner.pool, stray_keys, strict, monitor, runner.display))
+    request = inspection.CheckRequest(stray_keys, strict, ignore, monitor)
+    runner(lambda: inspection.check(runner.pool, request, runner.display))
 
 
 @cluster.command(
@@ -159,7 +247,7 @@ def check(
 @confirmation_options
 @common_options
 def fix(
-    entry: Address,
+    entry: Address | None,
     fix_with_unreachable_masters: bool,
     conflicts: str,
     replace: bool,
@@ -182,7 +270,7 @@ def fix(
 @click.argument("entry", type=ADDRESS)
 @sentinel_option
 @common_options
-def info(entry: Address, sentinel: Address | None, **options: Any) -> None:
+def info(entry: Address | None, sentinel: Address | None, **options: Any) -> None:
     """Show the keys, slots and replicas of each master."""
     from sentrio.cluster.operator.tool import inspection
 
@@ -200,7 +288,7 @@ def info(entry: Address, sentinel: Address | None, **options: Any) -> None:
 )
 @click.argument("entry", type=ADDRESS)
 @common_options
-def nodes(entry: Address, **options: Any) -> None:
+def nodes(entry: Address | None, **options: Any) -> None:
     """Show all nodes: role, keys, slots, master, epoch and ID."""
     from sentrio.cluster.operator.tool import inspection
 
@@ -225,7 +313,9 @@ def nodes(entry: Address, **options: Any) -> None:
 @click.option("--master-id", default="", metavar="NODE", help="Add it as a replica of this master.")
 @confirmation_options
 @common_options
-def add_node(new: Address, entry: Address, replica: bool, master_id: str, **options: Any) -> None:
+def add_node(
+    new: Address, entry: Address | None, replica: bool, master_id: str, **options: Any
+) -> None:
     """Add the empty node NEW to the cluster of ENTRY."""
     from sentrio.cluster.operator.tool import membership
 
@@ -248,7 +338,7 @@ def add_node(new: Address, entry: Address, replica: bool, master_id: str, **opti
 @migration_options
 @confirmation_options
 @common_options
-def del_node(entry: Address, node: str, drain: bool, **options: Any) -> None:
+def del_node(entry: Address | None, node: str, drain: bool, **options: Any) -> None:
     """Remove a node from the cluster. If it has no slots, it need not answer."""
     from sentrio.cluster.operator.tool import membership
 
@@ -290,7 +380,7 @@ def del_node(entry: Address, node: str, drain: bool, **options: Any) -> None:
 @confirmation_options
 @common_options
 def reshard(
-    entry: Address,
+    entry: Address | None,
     sources: str,
     target: str,
     slots: int | tuple[int, ...] | None,
@@ -370,7 +460,7 @@ def reshard(
 @confirmation_options
 @common_options
 def rebalance(
-    entry: Address,
+    entry: Address | None,
     weights: tuple[tuple[str, float], ...],
     by: str,
     measure: float,
@@ -404,7 +494,7 @@ def rebalance(
 @click.argument("milliseconds", type=int)
 @click.option("--dry-run", is_flag=True, help="Show which nodes would change.")
 @common_options
-def set_timeout(entry: Address, milliseconds: int, **options: Any) -> None:
+def set_timeout(entry: Address | None, milliseconds: int, **options: Any) -> None:
     """Set cluster-node-timeout on all nodes."""
     from sentrio.cluster.operator.tool import inspection
 
@@ -417,6 +507,7 @@ def set_timeout(entry: Address, milliseconds: int, **options: Any) -> None:
     examples={
         "sentrio cluster failover 7000 7003": "Promote the replica on port 7003.",
         "sentrio cluster failover 7004 --force": "Promote ENTRY, even if its master is down.",
+        "sentrio cluster failover 7000 --balance": "Spread the masters over the hosts again.",
     },
 )
 @click.argument("entry", type=ADDRESS)
@@ -424,6 +515,11 @@ def set_timeout(entry: Address, milliseconds: int, **options: Any) -> None:
 @click.option("--force", is_flag=True, help="Fail over even if the master does not answer.")
 @click.option(
     "--takeover", is_flag=True, help="Fail over even if the majority of masters does not answer."
+)
+@click.option(
+    "--balance",
+    is_flag=True,
+    help="Promote as many replicas as it takes to spread the masters evenly over the hosts.",
 )
 @click.option(
     "--wait",
@@ -436,7 +532,13 @@ def set_timeout(entry: Address, milliseconds: int, **options: Any) -> None:
 @confirmation_options
 @common_options
 def failover(
-    entry: Address, replica: str, force: bool, takeover: bool, wait: float, **options: Any
+    entry: Address | None,
+    replica: str,
+    force: bool,
+    takeover: bool,
+    balance: bool,
+    wait: float,
+    **options: Any,
 ) -> None:
     """Promote REPLICA to master, in place of its current master.
 
@@ -444,12 +546,19 @@ def failover(
     """
     from sentrio.cluster.operator.tool import membership
 
-    if force and takeover:
-        raise click.UsageError("--force and --takeover cannot be combined.")
+    if force + takeover + balance > 1:
+        raise click.UsageError("--force, --takeover and --balance cannot be combined.")
+    if balance and replica:
+        raise click.UsageError("--balance chooses the replicas itself. Leave out REPLICA.")
+    if entry is None and not replica and not balance:
+        raise click.UsageError("Name the replica to promote, or use --balance.")
     how = "FORCE" if force else "TAKEOVER" if takeover else ""
     runner = start_run(options, entry)
-    name = replica or str(runner.pool.entry)
-    runner(lambda: membership.fail_over(runner.pool, name, how, wait, runner.display))
+    if balance:
+        runner(lambda: membership.balance_masters(runner.pool, wait, runner.display))
+    else:
+        name = replica or str(runner.pool.entry)
+        runner(lambda: membership.fail_over(runner.pool, name, how, wait, runner.display))
 
 
 @cluster.command(
@@ -467,7 +576,11 @@ def failover(
 @click.argument("entry", type=ADDRESS)
 @click.argument("words", nargs=-1, required=True, type=click.UNPROCESSED)
 def call(
-    entry: Address, words: tuple[str, ...], only_masters: bool, only_replicas: bool, **options: Any
+    entry: Address | None,
+    words: tuple[str, ...],
+    only_masters: bool,
+    only_replicas: bool,
+    **options: Any,
 ) -> None:
     """Send a command to all nodes.
 
@@ -513,7 +626,7 @@ def call(
 @confirmation_options
 @common_options
 def import_(
-    entry: Address,
+    entry: Address | None,
     source: Address,
     from_user: str,
     from_password: str,
@@ -525,6 +638,7 @@ def import_(
     """Import the keys and functions of a server without cluster mode."""
     from sentrio.cluster.operator.tool import importing
     from sentrio.node.client.login import Credentials
+    from sentrio.node.client.url import ServerUrl
 
     moves = take_move_options(options, REPORT)
     runner = start_run(options, entry)
@@ -532,6 +646,8 @@ def import_(
 
     async def work() -> dict[str, Any]:
         credentials = Credentials(from_user, from_password)
+        if isinstance(source, ServerUrl) and source.credentials.password:
+            credentials = source.credentials
         if from_askpass:
             question, variable = "Password of the source", "SENTRIO_FROM_AUTH"
             credentials = await runner.ask_password(question, from_user, place, variable)
@@ -564,7 +680,7 @@ def import_(
 @click.option("--dry-run", is_flag=True, help="Show the files without writing them.")
 @common_options
 def backup_(
-    entry: Address,
+    entry: Address | None,
     folder: Path,
     max_pause: float,
     users: bool,
@@ -593,7 +709,7 @@ def backup_(
         ),
     },
 )
-@click.argument("words", metavar="ENTRY PATH...", type=click.Path(), nargs=-1, required=True)
+@click.argument("words", metavar="[ENTRY] PATH...", type=click.Path(), nargs=-1, required=True)
 @click.option("--verify", is_flag=True, help="Only check the backup. ENTRY is not needed.")
 @click.option(
     "--replace",
@@ -627,12 +743,10 @@ def restore(
 
     if replace and flush:
         raise click.UsageError("--replace and --flush cannot be combined.")
-    has_entry = len(words) > 1 and not (verify and Path(words[0]).exists())
-    if not has_entry and not verify:
-        raise click.UsageError("Name the target and the backup, or use --verify.")
+    has_entry = len(words) > 1 and not Path(words[0]).exists()
     entry = ADDRESS(words[0]) if has_entry else None
     paths = [Path(word) for word in words[has_entry:]]
-    if verify or entry is None:
+    if verify:
         display = make_display(options)
         run_command(lambda: restoring.verify_only(paths, display), display)
     else:

@@ -5,7 +5,8 @@ These are `check`, `info`, `nodes`, `call` and `set-timeout`.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
 from typing import Any, Final
 
 from sentrio.cluster.operator.cli.display import Display
@@ -16,8 +17,10 @@ from sentrio.cluster.operator.deployment.diagnosis import (
     diagnose_replicas,
 )
 from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.deployment.inventory import take_inventory
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.ranges import format_ranges
+from sentrio.cluster.operator.deployment.risks import diagnose_risks
 from sentrio.cluster.operator.deployment.routers import diagnose_routers, fetch_routers
 from sentrio.cluster.operator.deployment.sentinels import (
     ReportedCluster,
@@ -38,27 +41,42 @@ MIN_NODE_TIMEOUT_MS: Final = 100
 """The lowest `cluster-node-timeout` that `set-timeout` accepts."""
 
 
-async def check(
-    pool: NodePool, strays: bool, strict: bool, sentinel: Address | None, display: Display
-) -> tuple[Any, bool]:
-    """Report all problems. Return the JSON document, and whether the cluster is healthy.
+@dataclass(frozen=True, slots=True)
+class CheckRequest:
+    """The options of `check`.
 
     ``strays`` also counts keys on nodes that do not own their slots, ``strict`` treats warnings as
-    problems, and ``sentinel`` is a sentinel whose view is compared with the nodes'.
+    problems, ``ignored`` has kinds of warnings to leave out, and ``sentinel`` is a sentinel whose
+    view is compared with the nodes'.
     """
+
+    strays: bool
+    strict: bool
+    ignored: Collection[str]
+    sentinel: Address | None
+
+
+async def check(pool: NodePool, request: CheckRequest, display: Display) -> tuple[Any, bool]:
+    """Report all problems. Return the JSON document, and whether the cluster is healthy."""
     topology = await pool.survey()
     show_nodes(topology, display)
     masters = [master for master in topology.masters() if master.me.slots]
     display.table(["shard of", "guarantee"], [[m.address, m.sync.describe()] for m in masters])
-    found = diagnose(topology, await pool.find_strays(topology) if strays else None)
+    found = diagnose(topology, await pool.find_strays(topology) if request.strays else None)
     found += diagnose_replicas(topology) + diagnose_guarantees(topology)
     routers = await fetch_routers(pool, [member.address for member in topology.in_order()]) or []
     if routers:
         display.table(["router", "state"], [list(each.as_json().values()) for each in routers])
     found += diagnose_routers(routers)
-    monitored = await show_monitored(pool, sentinel, topology, display)
+    monitored = await show_monitored(pool, request.sentinel, topology, display)
     if monitored is not None:
         found += diagnose_sentinel(monitored, topology)
+    inventory = await take_inventory(pool, topology, routers, request.sentinel)
+    if not all(node.settings for node in inventory.nodes):
+        display.say("Not all settings were checked, since nodes have refused CONFIG GET.")
+    found += [
+        risk for risk in diagnose_risks(topology, inventory) if risk.kind not in request.ignored
+    ]
     show_findings(found, display)
     if topology.agreed():
         display.good("All nodes agree on the slots")
@@ -66,7 +84,7 @@ async def check(
         display.good("No slot is open")
     if not topology.uncovered():
         display.good(f"All {SLOTS} slots are covered")
-    ok = not (found if strict else blocking(found))
+    ok = not (found if request.strict else blocking(found))
     document = {
         "ok": ok,
         "findings": [finding.as_json() for finding in found],

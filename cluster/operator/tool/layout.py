@@ -7,8 +7,9 @@ the same layout, so an interrupted `create` can be run again.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from itertools import combinations, product
 from typing import Final
 
 from sentrio.cluster.operator.deployment.errors import Refused
@@ -16,8 +17,8 @@ from sentrio.node.client.address import Address
 from sentrio.node.protocol.slots import SLOTS
 
 MIN_MASTERS: Final = 3
-SAME_HOST_COST: Final = 10000
-"""The cost of a replica on its master's host. Two replicas on one host cost 1."""
+SAME_DOMAIN_COST: Final = 10000
+"""The cost of a replica in its master's domain. Two replicas in one domain cost 1."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,22 +30,28 @@ class Assignment:
     master: Address | None = None
 
 
-def plan_layout(
-    nodes: Sequence[Address], replicas: int, min_masters: int = MIN_MASTERS
-) -> list[Assignment]:
-    """Return the role of each node, masters first. Raises Refused if there are too few nodes.
+Domains = Mapping[Address, str]
+"""The failure domain of each node: its `availability-zone`, or else its host."""
+
+
+def check_size(nodes: Sequence[Address], replicas: int, min_masters: int = MIN_MASTERS) -> None:
+    """Raise Refused if there are too few different nodes.
 
     ``min_masters`` may be lowered if sentinels monitor the cluster.
     """
     if len(set(nodes)) != len(nodes):
         raise Refused("A node is listed twice. Name each node once.")
-    count = len(nodes) // (replicas + 1)
-    if count < min_masters:
+    if len(nodes) // (replicas + 1) < min_masters:
         raise Refused(
             f"A cluster needs at least {min_masters} masters. With {replicas} replicas each, "
             f"that takes {min_masters * (replicas + 1)} nodes, but only {len(nodes)} are given."
         )
-    mixed = _interleave(nodes)
+
+
+def plan_layout(domains: Domains, replicas: int) -> list[Assignment]:
+    """Return the role of each node in ``domains``, masters first."""
+    count = len(domains) // (replicas + 1)
+    mixed = _interleave(domains)
     masters = mixed[:count]
     groups: list[list[Address]] = [[] for _ in masters]
     waiting = mixed[count:]
@@ -53,10 +60,10 @@ def plan_layout(
     while waiting:
         index = turn % count
         group = [masters[index], *groups[index]]
-        best = min(range(len(waiting)), key=lambda at: _cost([*group, waiting[at]]))
+        best = min(range(len(waiting)), key=lambda at: _cost([*group, waiting[at]], domains))
         groups[index].append(waiting.pop(best))
         turn += 1
-    _spread(masters, groups)
+    _spread(masters, groups, domains)
     places = [
         Assignment(master, slots=share)
         for master, share in zip(masters, split_slots(count), strict=True)
@@ -77,48 +84,50 @@ def split_slots(count: int) -> list[range]:
     return [range(a, b) for a, b in zip([0, *ends], [*ends[:-1], SLOTS], strict=False)]
 
 
-def count_colocated(places: Sequence[Assignment]) -> int:
-    """Return how many replicas are on their master's host."""
+def count_colocated(places: Sequence[Assignment], domains: Domains) -> int:
+    """Return how many replicas are in their master's domain."""
     return sum(
-        place.master is not None and place.master.host == place.address.host for place in places
+        place.master is not None and domains[place.master] == domains[place.address]
+        for place in places
     )
 
 
-def _interleave(nodes: Sequence[Address]) -> list[Address]:
-    """Reorder the nodes so that the hosts take turns."""
-    hosts: dict[str, list[Address]] = {}
-    for node in nodes:
-        hosts.setdefault(node.host, []).append(node)
+def _interleave(domains: Domains) -> list[Address]:
+    """Return the nodes in an order in which the domains take turns."""
+    queues: dict[str, list[Address]] = {}
+    for node, domain in domains.items():
+        queues.setdefault(domain, []).append(node)
     mixed: list[Address] = []
-    while any(hosts.values()):
-        mixed += [queue.pop(0) for queue in hosts.values() if queue]
+    while any(queues.values()):
+        mixed += [queue.pop(0) for queue in queues.values() if queue]
     return mixed
 
 
-def _cost(group: Sequence[Address]) -> int:
-    """Return how unevenly a master (the first) and its replicas are spread over hosts."""
-    hosts = Counter(node.host for node in group[1:])
-    return hosts[group[0].host] * SAME_HOST_COST + sum(n - 1 for n in hosts.values())
+def _cost(group: Sequence[Address], domains: Domains) -> int:
+    """Return how unevenly a master (the first) and its replicas are spread over domains."""
+    counts = Counter(domains[node] for node in group[1:])
+    return counts[domains[group[0]]] * SAME_DOMAIN_COST + sum(n - 1 for n in counts.values())
 
 
-def _spread(masters: Sequence[Address], groups: list[list[Address]]) -> None:
+def _spread(masters: Sequence[Address], groups: list[list[Address]], domains: Domains) -> None:
     """Exchange replicas between masters until no exchange improves the layout."""
-    better = True
-    while better:
-        better = False
-        for a in range(len(groups)):
-            for b in range(a + 1, len(groups)):
-                better |= _exchange(masters[a], groups[a], masters[b], groups[b])
 
+    def exchange(a: int, b: int) -> bool:
+        def cost() -> int:
+            return sum(_cost([masters[each], *groups[each]], domains) for each in (a, b))
 
-def _exchange(m: Address, ours: list[Address], n: Address, theirs: list[Address]) -> bool:
-    done = False
-    for i in range(len(ours)):
-        for j in range(len(theirs)):
-            before = _cost([m, *ours]) + _cost([n, *theirs])
+        ours, theirs, done = groups[a], groups[b], False
+        for i, j in product(range(len(ours)), range(len(theirs))):
+            before = cost()
             ours[i], theirs[j] = theirs[j], ours[i]
-            if _cost([m, *ours]) + _cost([n, *theirs]) < before:
+            if cost() < before:
                 done = True
             else:
                 ours[i], theirs[j] = theirs[j], ours[i]
-    return done
+        return done
+
+    better = True
+    while better:
+        better = False
+        for a, b in combinations(range(len(groups)), 2):
+            better |= exchange(a, b)

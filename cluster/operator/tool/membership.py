@@ -8,6 +8,7 @@ from typing import Any, Final
 import trio
 
 from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.deployment.balance import plan_promotions
 from sentrio.cluster.operator.deployment.diagnosis import (
     DIVERGED,
     blocking,
@@ -23,6 +24,7 @@ from sentrio.cluster.operator.tool.data_types import check_transfers
 from sentrio.cluster.operator.tool.layout import (
     MIN_MASTERS,
     Assignment,
+    check_size,
     count_colocated,
     plan_layout,
 )
@@ -57,8 +59,11 @@ async def create(
     Raises Refused if it would have fewer than ``min_masters`` masters.
     """
     nodes = [Address(await resolve_host(node.host), node.port) for node in addresses]
-    places = plan_layout(nodes, replicas, min_masters)
+    check_size(nodes, replicas, min_masters)
     members = await _inspect_all(pool, nodes)
+    zones = await pool.fetch_zones(members.values())
+    domains = {node: zones.get(member.id, node.host) for node, member in members.items()}
+    places = plan_layout(domains, replicas)
     ids = {address: member.id for address, member in members.items()}
     if len(set(ids.values())) != len(ids):
         raise Refused("Two of the addresses belong to the same node. Name each node once.")
@@ -73,9 +78,11 @@ async def create(
     if begun:
         display.say("An earlier run was interrupted. The cluster will be completed.")
     _show_layout(places, members, display)
-    together = count_colocated(places)
-    if together and len({node.host for node in nodes}) > 1:
-        display.warn(f"{together} replicas are on the same host as their master")
+    together = count_colocated(places, domains)
+    if together and len(set(domains.values())) > 1:
+        display.warn(
+            f"{together} replicas are on the same host or in the same zone as their master"
+        )
     document = {
         "state": "completed" if begun else "created",
         "plan": [_describe_assignment(place, ids) for place in places],
@@ -91,7 +98,7 @@ async def create(
     display.step("Making replicas")
     for place in places:
         if place.master is not None and members[place.address].me.master != ids[place.master]:
-            await _replicate(pool, place.address, ids[place.master])
+            await replicate(pool, place.address, ids[place.master])
     display.step("Waiting until all nodes agree")
     masters = {ids[place.address] for place in places if place.slots is not None}
     await pool.wait_for(
@@ -278,7 +285,7 @@ async def _meet_all(pool: NodePool, members: dict[Address, Member]) -> None:
         await trio.sleep(POLL_INTERVAL_SECONDS)
 
 
-async def _replicate(pool: NodePool, node: Address, master: str) -> None:
+async def replicate(pool: NodePool, node: Address, master: str) -> None:
     """Send CLUSTER REPLICATE, retrying until the node knows the master. Raises Failed."""
     deadline = trio.current_time() + JOIN_TIMEOUT_SECONDS
     while True:
@@ -342,7 +349,7 @@ async def add_node(
     if master:
         wanted = (await find_master(topology, master)).id
     elif replica and not (member and member.me.master):
-        wanted = topology.master_with_fewest_replicas({new.id}).id
+        wanted = topology.master_with_fewest_replicas(address.host, {new.id}).id
     document: dict[str, Any] = {
         "id": new.id,
         "address": str(address),
@@ -379,7 +386,7 @@ async def add_node(
             await _copy_functions(pool, topology, address, display)
         await _join(pool, topology, address, new)
     if wanted:
-        await _replicate(pool, address, wanted)
+        await replicate(pool, address, wanted)
     await pool.wait_for(
         lambda now: all(
             new.id in m.view.members() and m.view.lines[new.id].master == wanted
@@ -479,7 +486,8 @@ async def del_node(
     pool.entry = others[0].address
     for orphan in orphans:
         now = await pool.survey()
-        await _replicate(pool, orphan.address, now.master_with_fewest_replicas({node_id}).id)
+        heir = now.master_with_fewest_replicas(orphan.address.host, {node_id})
+        await replicate(pool, orphan.address, heir.id)
     if orphans:
         await pool.wait_for(
             lambda now: all(
@@ -571,3 +579,23 @@ async def fail_over(
     )
     display.good(f"{replica.name} is now the master")
     return document
+
+
+async def balance_masters(pool: NodePool, limit: float, display: Display) -> dict[str, Any]:
+    """Promote replicas until the masters are spread evenly over the hosts.
+
+    ``limit`` is the timeout of each failover in seconds. Raises as :func:`fail_over`.
+    """
+    topology = await survey_healthy(pool)
+    replicas = plan_promotions(topology)
+    for replica in replicas:
+        display.say(f"{replica.name} will replace {topology.name(replica.me.master)}")
+    if replicas and not display.dry_run:
+        display.confirm("Fail over?")
+        display.yes = True
+        for replica in replicas:
+            await fail_over(pool, replica.id, "", limit, display)
+    elif not replicas:
+        display.good("The masters are spread as evenly as their replicas allow. Nothing to do.")
+    changed = bool(replicas) and not display.dry_run
+    return {"promoted": [replica.id for replica in replicas], "changed": changed}

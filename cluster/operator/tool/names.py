@@ -12,8 +12,9 @@ from typing import Final
 
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.deployment.topology import Member, Topology
-from sentrio.node.client.address import Address, parse_address
+from sentrio.node.client.address import Address
 from sentrio.node.client.errors import Unreachable
+from sentrio.node.client.url import parse_address_or_url
 from sentrio.node.system.network import find_addresses
 
 MIN_ID_PREFIX_LENGTH: Final = 4
@@ -30,7 +31,7 @@ async def find_node(topology: Topology, text: str) -> str:
     if not found:
         # The operator may use a name, such as localhost, where the nodes use an IP address.
         with contextlib.suppress(ValueError, Unreachable):
-            named = parse_address(text)
+            named = parse_address_or_url(text)
             if named.host:
                 named = Address(await resolve_host(named.host), named.port)
                 found = match_nodes(topology, str(named))
@@ -75,7 +76,7 @@ def match_nodes(topology: Topology, text: str) -> list[str]:
         return [text.lower()]
     wanted = set()
     with contextlib.suppress(ValueError):
-        named = parse_address(text)
+        named = parse_address_or_url(text)
         wanted = {named.on(host) for host, _ in addresses.get(topology.entry, ())}
     return [
         node_id

@@ -8,4 +8,5 @@
   is the interactive view, and :mod:`.panels` has its other pages. The display runs on asyncio and
   the observer on trio; :mod:`.guest` runs both in one thread.
 - :mod:`.command` is the command line, and :mod:`.actions` has what an operator can do to a node.
+- `sentrio status` prints a :mod:`.summary` of one survey.
 """

@@ -1,10 +1,10 @@
-"""The command line of `sentrio top`."""
+"""The command lines of `sentrio top` and `sentrio status`."""
 
 from __future__ import annotations
 
-import json
 import math
 import shutil
+from contextlib import closing
 from dataclasses import asdict
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -17,21 +17,26 @@ from sentrio.cluster.operator.cli.run import CommandRunner
 from sentrio.cluster.operator.cli.terminal import is_interactive
 from sentrio.cluster.operator.deployment.errors import (
     EXIT_DONE,
-    EXPECTED_ERRORS,
+    EXIT_DOWN,
+    EXIT_PROBLEMS,
     run_reporting_errors,
 )
-from sentrio.cluster.operator.deployment.local.folder import DEFAULT_FOLDER, read_size
 from sentrio.cluster.operator.deployment.local.plan import FIRST_PORT
 from sentrio.cluster.operator.top.observer import DeploymentObserver
+from sentrio.cluster.operator.top.summary import format_summary, list_problems
 from sentrio.cluster.operator.top.survey import CONNECTING, NodeStatus, Survey
 from sentrio.cluster.operator.top.table import format_lines
 from sentrio.help import CliCommand
 from sentrio.node.client.address import LOOPBACK, Address
+from sentrio.node.client.errors import Unreachable, WrongPassword
 from sentrio.node.protocol.slots import find_ranges
 
 if TYPE_CHECKING:
     from sentrio.cluster.operator.top.app import Top
 
+DEFAULT_ENTRY: Final = Address(LOOPBACK, FIRST_PORT)
+"""Where a `sentrio up` in another directory is likely to be."""
+RETRY_INTERVAL_SECONDS: Final = 0.5
 PLAIN_WIDTH: Final = 120
 """Columns without a terminal, unless the variable COLUMNS is set."""
 SENTINEL_DISCOVERY_TIMEOUT_SECONDS: Final = 3.0
@@ -57,24 +62,20 @@ SENTINEL_DISCOVERY_TIMEOUT_SECONDS: Final = 3.0
 def top(entry: Address | None, **options: Any) -> None:
     """Show the live state of a cluster, or of a master with its replicas.
 
-    ENTRY is any node or sentinel, as host:port. A port alone means this machine. The default is
-    the first node of `sentrio up`. Without a terminal, the state is printed once.
+    ENTRY is any node, sentinel or router: host:port, a port alone on this machine, or a redis:// or
+    rediss:// URL. It defaults to SENTRIO_URL, or else to the cluster that `sentrio up` runs.
+    Without a terminal, the state is printed once.
     """
-    run = CommandRunner(options, entry or find_local_entry())
-
-    async def enter() -> DeploymentObserver:
-        await run.log_in()
-        pool = run.pool
-        observer = DeploymentObserver(run.network, [pool.entry], pool.credentials, pool.timeout)
-        await observer.enter()
-        return observer
+    run = CommandRunner(options, entry, DEFAULT_ENTRY)
 
     def work() -> int:
         as_json = run.display.as_json
-        observer = trio.run(enter)
+        observer = trio.run(enter, run)
         if as_json or not is_interactive():
             survey = trio.run(observe_once, observer)
-            click.echo(format_json(survey) if as_json else format_plain(survey))
+            run.display.emit(describe_survey(survey))
+            if not as_json:
+                click.echo(format_plain(survey))
             return EXIT_DONE
         # Imported late, because Textual is slow to import.
         from sentrio.cluster.operator.top.app import Top, run_app
@@ -84,13 +85,72 @@ def top(entry: Address | None, **options: Any) -> None:
     click.get_current_context().exit(run_reporting_errors(work, partial(click.echo, err=True)))
 
 
-def find_local_entry() -> Address:
-    """Return the first node of the cluster that `sentrio up` keeps in the working directory."""
-    try:
-        port = read_size(DEFAULT_FOLDER).get("port", FIRST_PORT)
-    except EXPECTED_ERRORS as error:
-        raise click.UsageError(f"{error} Name a node: sentrio top HOST:PORT") from None
-    return Address(LOOPBACK, port)
+@click.command(
+    cls=CliCommand,
+    examples={
+        "sentrio status 7000": "Summarize the cluster that has a node on port 7000.",
+        "sentrio status redis://127.0.0.1:7000 --wait 60": "Wait up to a minute for it to heal.",
+    },
+    exit_codes={
+        0: "Healthy: all servers are up, and all replicas are in sync.",
+        1: "Degraded: all keys are served, but something needs attention.",
+        2: "The command line is wrong.",
+        3: "ENTRY cannot be reached, or refuses the password.",
+        4: "ENTRY is a sentinel that does not monitor any master.",
+        EXIT_DOWN: "Down: some keys cannot be read or written.",
+    },
+)
+@click.argument("entry", type=ADDRESS, required=False)
+@click.option(
+    "--wait",
+    type=click.FloatRange(min=0),
+    default=0.0,
+    metavar="SECONDS",
+    help="Wait this long for the deployment to become healthy.",
+)
+@common_options
+def status(entry: Address | None, wait: float, **options: Any) -> None:
+    """Summarize the health of a deployment on one screen, and in the exit code.
+
+    ENTRY is the same as for `sentrio top`.
+    """
+    run = CommandRunner(options, entry, DEFAULT_ENTRY)
+
+    def work() -> int:
+        survey = trio.run(await_health, run, wait)
+        problems = list_problems(survey)
+        run.display.emit(describe_survey(survey) | {"healthy": not problems, "problems": problems})
+        if not run.display.as_json:
+            width = min(run.display.console.width, PLAIN_WIDTH)
+            for line in format_summary(survey, width):
+                run.display.console.print(line, soft_wrap=True)
+        return EXIT_DOWN if survey.is_down else EXIT_PROBLEMS if problems else EXIT_DONE
+
+    click.get_current_context().exit(run_reporting_errors(work, partial(click.echo, err=True)))
+
+
+async def enter(run: CommandRunner) -> DeploymentObserver:
+    """Return an observer that has reached its first server. Raises Refused, Unreachable."""
+    pool = run.pool
+    with closing(pool):
+        await run.log_in()
+    observer = DeploymentObserver(run.network, [pool.entry], pool.credentials, pool.timeout)
+    await observer.enter()
+    return observer
+
+
+async def await_health(run: CommandRunner, seconds: float) -> Survey:
+    """Return the first survey without problems, or the last one. Raises Refused, Unreachable."""
+    deadline = trio.current_time() + seconds
+    while True:
+        try:
+            survey = await observe_once(await enter(run))
+            if not list_problems(survey) or trio.current_time() >= deadline:
+                return survey
+        except Unreachable as error:
+            if isinstance(error, WrongPassword) or trio.current_time() >= deadline:
+                raise
+        await trio.sleep(RETRY_INTERVAL_SECONDS)
 
 
 async def observe(observer: DeploymentObserver, app: Top) -> int:
@@ -121,9 +181,9 @@ def format_plain(survey: Survey) -> str:
     return "\n".join(line.plain.rstrip() for line in format_lines(survey, width))
 
 
-def format_json(survey: Survey) -> str:
-    """Return the survey as a JSON document."""
-    document = {
+def describe_survey(survey: Survey) -> dict[str, Any]:
+    """Return the survey for `--json`."""
+    return {
         "cluster": survey.is_cluster,
         "state": survey.verdict[0],
         "nodes": [_describe(node) for node in survey.all()],
@@ -132,7 +192,6 @@ def format_json(survey: Survey) -> str:
             {**asdict(failover), "at": failover.at.isoformat()} for failover in survey.failovers
         ],
     }
-    return json.dumps(document, indent=2)
 
 
 def _describe(node: NodeStatus) -> dict[str, Any]:

@@ -12,8 +12,6 @@ from sentrio.cluster.operator.top.survey import LogEvent, Severity
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, parse_pairs
 
-HELLO_CHANNEL: Final = "__sentinel__:hello"
-HELLO_FIELDS: Final = 8
 SHOWN_EVENTS: Final = (
     "+sdown",
     "-sdown",
@@ -69,14 +67,6 @@ def read_masters(reply: Reply) -> list[MasterStatus]:
 def read_peers(reply: Sequence[Reply]) -> list[Address]:
     """Parse the reply to SENTINEL SENTINELS."""
     return [_address(fields) for fields in map(parse_pairs, reply)]
-
-
-def parse_hello(payload: bytes) -> tuple[Address, str] | None:
-    """Return the address of the sentinel in an announcement, and the name of its master."""
-    fields = payload.decode(errors="replace").split(",")
-    if len(fields) != HELLO_FIELDS or not fields[1].isdigit():
-        return None
-    return Address(fields[0], int(fields[1])), fields[4]
 
 
 def read_event(message: Reply) -> LogEvent | None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from typing import Final
 
 import trio
@@ -25,17 +25,17 @@ FORGET_AFTER_SECONDS: Final = 300.0
 class NodeTracker:
     """All nodes, each with one probe.
 
-    ``lines`` is the cluster as one up-to-date node sees it, or empty without cluster mode. Nodes in
-    ``kept`` are shown even if no other node reports them.
+    ``lines`` is the cluster as one up-to-date node sees it, or empty without cluster mode. Nodes
+    for which ``is_kept`` holds are shown even if no other node reports them.
     """
 
     def __init__(
-        self, pool: NodePool, kept: Iterable[Address], on_change: Callable[[], None]
+        self, pool: NodePool, is_kept: Callable[[Address], bool], on_change: Callable[[], None]
     ) -> None:
         self.probes: dict[Address, NodeProbe] = {}
         self.lines: Sequence[NodeLine] = ()
         self._pool = pool
-        self._kept = frozenset(kept)
+        self._is_kept = is_kept
         self._on_change = on_change
         self._view_source: NodeProbe | None = None
         self._reporter = Address("", 0)  # the node whose view ``lines`` is
@@ -78,7 +78,7 @@ class NodeTracker:
         for address in reported:
             self.add(address, nursery)
         for address, probe in list(self.probes.items()):
-            if address not in reported and address not in self._kept:
+            if address not in reported and not self._is_kept(address):
                 if self.lines or (probe.measure_silence(now) or 0.0) > FORGET_AFTER_SECONDS:
                     self._remove(address)
 

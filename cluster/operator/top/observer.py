@@ -13,11 +13,12 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.deployment.hello import HELLO_CHANNEL
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.routers import RouterReport, fetch_routers
 from sentrio.cluster.operator.top.changes import compare
 from sentrio.cluster.operator.top.failovers import DetectedFailover, FailoverDetector
-from sentrio.cluster.operator.top.monitoring import HELLO_CHANNEL, read_masters
+from sentrio.cluster.operator.top.monitoring import read_masters
 from sentrio.cluster.operator.top.nodes import PROBE_INTERVAL_SECONDS, NodeTracker
 from sentrio.cluster.operator.top.owner import ProcessOwner
 from sentrio.cluster.operator.top.probes import get_integer, read_master
@@ -77,8 +78,8 @@ class DeploymentObserver:
         self._known_sentinels = sentinels
         self._pool = NodePool(network, entries[0], credentials, timeout)
         self._anonymous_pool = NodePool(network, entries[0], Credentials(), timeout)
-        kept = entries if owner is not None else ()
-        self._nodes = NodeTracker(self._pool, kept, self._wake)
+        is_kept = owner.owns if owner is not None else lambda _: False
+        self._nodes = NodeTracker(self._pool, is_kept, self._wake)
         self._sentinels = SentinelTracker(self._pool, self._anonymous_pool, self._wake, self._emit)
         self._routers: list[RouterReport] | None = None  # None until the nodes were first asked
         self._detector = FailoverDetector()

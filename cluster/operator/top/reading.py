@@ -78,6 +78,7 @@ def read_node(
         ended=silence is not None and bool(end),
         guarantee=sync.guarantee if is_current else "",
         is_in_sync=is_current and sync.is_member,
+        is_eligible=is_current and sync.is_eligible,
     )
 
 

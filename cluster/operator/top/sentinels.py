@@ -13,11 +13,10 @@ from typing import Final
 
 import trio
 
+from sentrio.cluster.operator.deployment.hello import find_sentinel
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.top.monitoring import (
-    HELLO_CHANNEL,
     MasterStatus,
-    parse_hello,
     read_event,
     read_masters,
     read_peers,
@@ -169,27 +168,6 @@ class SentinelProbe(ServerProbe):
             # The name may have been that of a master that is not monitored any more.
             self.name = self.masters[0].name
         return before != (self.masters, self.peers)
-
-
-async def find_sentinel(connection: AsyncConnection) -> tuple[Address, str]:
-    """Wait until a sentinel announces itself on this node, and return its address and the name of a
-    master that it monitors. Raises Unreachable.
-    """
-    found: list[tuple[Address, str]] = []
-
-    class Found(Exception):
-        """Ends the subscription."""
-
-    def read(message: Reply) -> None:
-        if isinstance(message, list) and message[0] == b"message":
-            hello = parse_hello(message[2])
-            if hello is not None:
-                found.append(hello)
-                raise Found
-
-    with contextlib.suppress(Found):
-        await connection.listen(("SUBSCRIBE", HELLO_CHANNEL), read)
-    return found[0]
 
 
 async def fetch_past_failovers(

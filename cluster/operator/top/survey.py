@@ -46,7 +46,8 @@ class NodeStatus:
     ``memory_limit`` and the replication ``lag`` are in bytes. ``silent`` is how many seconds ago
     the server stopped answering, or None. ``detail`` is shown after the state: its duration or
     progress. ``guarantee`` is that of a master's shard, as in `deployment/guarantees.py`. A replica
-    has `asynchronous` if it takes no part, and ``is_in_sync`` if it is in the in-sync set.
+    has `asynchronous` if it takes no part, ``is_in_sync`` if it is in the in-sync set, and
+    ``is_eligible`` if it may be.
 
     The field names are the keys of `sentrio top --json`.
     """
@@ -70,6 +71,7 @@ class NodeStatus:
     ended: bool = False
     guarantee: str = ""
     is_in_sync: bool = False
+    is_eligible: bool = False
 
     @property
     def is_reachable(self) -> bool:
@@ -153,6 +155,12 @@ class Survey:
             if node.role is ServerRole.MASTER and node.is_reachable:
                 covered |= node.slots
         return SLOTS - covered.bit_count()
+
+    @property
+    def is_down(self) -> bool:
+        """Whether some keys cannot be read or written."""
+        states = [node.level is Severity.BAD for node in self.masters]
+        return bool(self.uncovered) or not states or any(states)
 
     @property
     def verdict(self) -> tuple[str, Severity]:

@@ -222,8 +222,8 @@ def count(number: int, noun: str) -> str:
     return f"{number} {noun}{'' if number == 1 else 's'}"
 
 
-def draw_failover(failover: FailoverEvent) -> Text:
-    """Return a line about a failover."""
+def draw_failover(failover: FailoverEvent, unmeasured: str = "before this view") -> Text:
+    """Return a line about a failover. ``unmeasured`` stands in for an unknown duration."""
     is_recent = dt.datetime.now().astimezone() - failover.at < dt.timedelta(days=1)
     at = f"{failover.at:{'%H:%M:%S' if is_recent else '%Y-%m-%d'}}"
     text = Text(f"{at}  {failover.old} → {failover.new}  ")
@@ -232,7 +232,7 @@ def draw_failover(failover: FailoverEvent) -> Text:
     if failover.is_planned:
         text.append(" planned" if failover.seconds is not None else "planned", "dim")
     elif failover.seconds is None:
-        text.append("before this view", "dim")
+        text.append(unmeasured, "dim")
     return text
 
 

@@ -12,6 +12,7 @@ from typing import Any
 import click
 import trio
 
+from sentrio.cluster.operator.cli.options import DEFAULT_FOLDER, describe_folder
 from sentrio.cluster.operator.cli.terminal import is_interactive
 from sentrio.cluster.operator.deployment.errors import (
     EXIT_DONE,
@@ -22,12 +23,11 @@ from sentrio.cluster.operator.deployment.errors import (
     get_exit_code,
     run_reporting_errors,
 )
-from sentrio.cluster.operator.deployment.local.certificates import describe_options
 from sentrio.cluster.operator.deployment.local.control import EventCallback, NotRunning, ask
 from sentrio.cluster.operator.deployment.local.folder import (
-    DEFAULT_FOLDER,
+    RESIZING,
     FolderInUse,
-    describe_folder,
+    read_size,
     require_cluster,
 )
 from sentrio.cluster.operator.deployment.local.plan import DOWN_AFTER_MS, FIRST_PORT, ROUTER_PORT
@@ -40,7 +40,6 @@ from sentrio.cluster.operator.up.options import (
     parse_router_port,
 )
 from sentrio.help import CliCommand
-from sentrio.node.client.address import LOOPBACK
 from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.system.compilation import explain_fallback
 
@@ -68,10 +67,12 @@ def folder_option(help: str) -> Callable[[Callable[..., None]], Callable[..., No
         "sentrio up --wait --json": (
             "Start the cluster in the background, and print where everything is when it is ready."
         ),
+        "sentrio up --wait --shards 4": "Add a fourth shard to the cluster, and move slots to it.",
         "sentrio up --start 7002": "Start the node on port 7002 again, after it was killed.",
     },
     exit_codes={
-        0: "The cluster was stopped by Ctrl-C or `sentrio down`, or is ready (with --wait).",
+        0: "The cluster was stopped by Ctrl-C or `sentrio down`, is ready (with --wait), or "
+        "has been resized.",
         1: "A node did not start, all nodes exited, or the cluster is not ready.",
         2: "The command line is wrong.",
         4: "The cluster is already running, a port is in use, or the folder has a cluster with "
@@ -83,7 +84,8 @@ def folder_option(help: str) -> Callable[[Callable[..., None]], Callable[..., No
     type=click.IntRange(min=1),
     default=3,
     show_default=True,
-    help="The number of masters. Without sentinels, at least 3.",
+    help="The number of masters; without sentinels, at least 3. An existing cluster is resized, "
+    "whether it is running or not.",
 )
 @click.option(
     "--replicas",
@@ -231,14 +233,18 @@ def up(
         try:
             pid, connected = launch(plan, folder, "ready" if wait else "follow")
         except FolderInUse:
+            size = read_size(folder)
+            if "shards" in given and (given["shards"] != size["shards"] or RESIZING in size):
+                show(trio.run(resize_running, folder, given, log))
+                return
             if not wait and not is_json:
-                uses = describe_next_steps(folder, plan.port, plan.tls)
+                uses = describe_next_steps(folder)
                 raise Refused(f"The cluster in {folder} is already running. {uses}") from None
             show(trio.run(query_running, folder, given, wait, log))
             return
         if wait:
             document = trio.run(await_result, pid, connected, log)
-            log(f"It runs in the background. {describe_next_steps(folder, plan.port, plan.tls)}")
+            log(f"It runs in the background. {describe_next_steps(folder)}")
             show(document)
             return
         foreground = Foreground(pid, connected, plan, folder, log, show)
@@ -297,13 +303,17 @@ async def restart_exited(folder: Path, name: str, log: EventCallback) -> None:
         log("All processes are running" if name == "all" else f"{name} is already running")
 
 
-async def query_running(
-    folder: Path, given: Mapping[str, Any], wait: bool, log: EventCallback
-) -> Any:
-    """Return the status of a running cluster. With ``wait``, first wait until it is ready.
+async def resize_running(folder: Path, given: Mapping[str, Any], log: EventCallback) -> Any:
+    """Give a running cluster the number of shards in ``given``, and return its status.
 
-    Raises ToolError, including when the cluster's options differ from ``given``.
+    Raises ToolError, including when its other options differ from ``given``.
     """
+    await compare_options(folder, {name: given[name] for name in given if name != "shards"})
+    return await ask(folder, "resize", str(given["shards"]), log=log)
+
+
+async def compare_options(folder: Path, given: Mapping[str, Any]) -> None:
+    """Raise Refused if a running cluster's options differ from ``given``."""
     running = await ask(folder, "options")
     for name, value in given.items():
         if running[name] != (list(value) if isinstance(value, tuple) else value):
@@ -312,20 +322,27 @@ async def query_running(
                 f"The cluster in {folder} is running with other {option}. To change them, stop it "
                 f"with `sentrio down{describe_folder(folder)}` first."
             )
+
+
+async def query_running(
+    folder: Path, given: Mapping[str, Any], wait: bool, log: EventCallback
+) -> Any:
+    """Return the status of a running cluster. With ``wait``, first wait until it is ready.
+
+    Raises ToolError, including when the cluster's options differ from ``given``.
+    """
+    await compare_options(folder, given)
     if not wait:
         return await ask(folder, "status")
     document = await ask(folder, "ready", log=log)
     log(f"The cluster is ready. Connect with: {document['connect']['command']}")
     if document["router"]:
         log(f"Without cluster support: {document['router']['command']}")
-    log(describe_next_steps(folder, running["port"], running["tls"]))
+    log(describe_next_steps(folder))
     return document
 
 
-def describe_next_steps(folder: Path, port: int, tls: bool) -> str:
+def describe_next_steps(folder: Path) -> str:
     """Return a hint with the commands that view and stop a running cluster."""
-    options = describe_options(folder, tls)
-    return (
-        f"To see it: sentrio top {LOOPBACK}:{port}{options}. "
-        f"To stop it: sentrio down{describe_folder(folder)}"
-    )
+    option = describe_folder(folder)
+    return f"To see it: sentrio top{option}. To stop it: sentrio down{option}"

@@ -1,16 +1,19 @@
-"""Forms the cluster of the nodes that `sentrio up` has started, or resumes it."""
+"""Forms the cluster of the nodes that `sentrio up` has started, resumes it, or resizes it."""
 
 from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import Final
 
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.cluster.operator.deployment.local.plan import ClusterPlan
 from sentrio.cluster.operator.deployment.node_pool import NodePool, knows_all
+from sentrio.cluster.operator.tool import forming
 from sentrio.cluster.operator.tool.membership import create
+from sentrio.cluster.operator.tool.move_options import MoveOptions
 from sentrio.node.client.errors import ErrorReply
 
 RESUME_TIMEOUT_SECONDS: Final = 15.0
@@ -63,6 +66,14 @@ async def form(pool: NodePool, plan: ClusterPlan, log: Callable[[str], None]) ->
     await _set_node_timeout(pool, plan, FORMATION_NODE_TIMEOUT_MS)
     await create(pool, plan.addresses, plan.replicas, EventDisplay(log), min_masters=1)
     await _set_node_timeout(pool, plan, plan.node_timeout)
+
+
+async def reshape(
+    pool: NodePool, plan: ClusterPlan, folder: Path, log: Callable[[str], None]
+) -> None:
+    """Make the cluster consist of exactly the plan's nodes. Raises ToolError, Unreachable."""
+    request = forming.FormRequest(plan.addresses, plan.replicas, folder, prune=True)
+    await forming.form(pool, request, MoveOptions(), EventDisplay(log))
 
 
 async def _set_node_timeout(pool: NodePool, plan: ClusterPlan, milliseconds: int) -> None:

@@ -102,7 +102,7 @@ async def _supervise(
         print(f"{dt.datetime.now().astimezone():%Y-%m-%d %H:%M:%S} {event}", flush=True)
         control.log(event)
 
-    supervisor = ClusterSupervisor(plan, folder, log)
+    supervisor = ClusterSupervisor(plan, folder, claims, log)
     control = ControlServer(ControlHandlers(supervisor).handlers)
 
     def lose_owner() -> None:

@@ -64,7 +64,7 @@ def make_plan(
     UsageError, Refused.
     """
     size = read_size(folder)
-    kept = {name: value for name, value in size.items() if name not in given}
+    kept = {name: value for name, value in size.items() if name in options and name not in given}
     plan = ClusterPlan(**{**options, **kept})
     if options["sync_replication"] is None:
         plan = replace(plan, sync_replication=can_replicate_synchronously(plan))
@@ -77,14 +77,20 @@ def make_plan(
         raise click.UsageError("--user needs a password. Set SENTRIO_AUTH, or use --password.")
     if "secret" in given and plan.password != plan.secret:
         raise click.UsageError("--password and --requirepass differ. Use one of them.")
+    if not plan.port:
+        plan = replace(plan, port=FIRST_PORT)
+        plan = replace(plan, port=find_ports(LOOPBACK, plan.ports, min_offset=0) or FIRST_PORT)
+    check_size(plan)
+    return plan
+
+
+def check_size(plan: ClusterPlan) -> None:
+    """Raise UsageError if the plan has too few shards, or too many for its ports."""
     if plan.shards < MIN_MASTERS and not plan.sentinels:
         raise click.UsageError(
             f"Without sentinels, a cluster needs at least {MIN_MASTERS} masters to replace a "
             f"failed one. Use --shards {MIN_MASTERS}, or --sentinels 3."
         )
-    if not plan.port:
-        plan = replace(plan, port=FIRST_PORT)
-        plan = replace(plan, port=find_ports(LOOPBACK, plan.ports, min_offset=0) or FIRST_PORT)
     if max(plan.ports) > MAX_PORT:
         raise click.UsageError(
             f"The cluster needs ports up to {max(plan.ports)}, and there are only {MAX_PORT}. "
@@ -100,7 +106,6 @@ def make_plan(
         raise click.UsageError(
             f"--metrics-port: the cluster itself needs port {min(taken)}. Choose other ports."
         )
-    return plan
 
 
 def can_replicate_synchronously(plan: ClusterPlan) -> bool:

@@ -25,7 +25,7 @@ _LISTENING: Final = "0A"
 
 @contextlib.contextmanager
 def claim_ports(host: str, ports: Sequence[int], option: str = "--port") -> Iterator[None]:
-    """Keep other `sentrio up` from using these ports. The first is the value of ``option``.
+    """Keep other `sentrio up` from using these ports. An ``option`` has the first as its value.
 
     Raises Refused if a port is in use. The message names the program using the port, if known, and
     suggests free ports.
@@ -77,6 +77,8 @@ def is_free(host: str, port: int) -> bool:
 
 def _describe(host: str, ports: Sequence[int], port: int, option: str, user: str) -> str:
     text = f"Port {port} is in use{f' by {user}' if user else ''}."
+    if not option:
+        return f"{text} The new nodes need it."
     first = find_ports(host, ports)
     return f"{text} {f'Try {option} {first}' if first else f'Choose other ports with {option}'}."
 

@@ -8,6 +8,7 @@
 | `ready` | as `status`, once the cluster is ready |
 | `start PORT`, `start all` | the addresses of the processes that had ended, and now run again |
 | `start PORT wait`, `start all wait` | the same, once they answer |
+| `resize SHARDS` | as `ready`, once the cluster has this many shards |
 | `kill PORT`, `kill all` | nothing, after SIGKILL |
 | `follow` | nothing, once the cluster has stopped. Until then, the client receives all events |
 | `down` | nothing, once the cluster has stopped in an orderly way |
@@ -18,13 +19,16 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import Any, Final
+
+import click
 
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.local.control import Handler
 from sentrio.cluster.operator.deployment.local.folder import UP_LOG_NAME
 from sentrio.cluster.operator.tool.membership import describe_member
+from sentrio.cluster.operator.up.options import check_size
 from sentrio.cluster.operator.up.processes import LOG_NAME, ManagedProcess
 from sentrio.cluster.operator.up.supervisor import ClusterSupervisor
 from sentrio.node.client.address import LOOPBACK
@@ -45,6 +49,7 @@ class ControlHandlers:
             "options": self.list_options,
             "ready": self.await_ready,
             "start": self.start,
+            "resize": self.resize,
             "kill": self.kill,
             "follow": self.follow,
             "down": self.stop,
@@ -122,6 +127,19 @@ class ControlHandlers:
         if "wait" in words:
             await self._supervisor.await_answers(started)
         return [str(process.address) for process in started]
+
+    async def resize(self, words: Sequence[str]) -> dict[str, Any]:
+        """Add or remove shards, and describe the cluster once it is ready. Raises ToolError."""
+        supervisor = self._supervisor
+        if len(words) != 1 or not words[0].isdecimal() or not int(words[0]):
+            raise Refused("The request is `resize SHARDS`, with a number above 0.")
+        try:
+            check_size(replace(supervisor.plan, shards=int(words[0])))
+        except click.UsageError as error:
+            raise Refused(error.message) from None
+        await supervisor.settled.wait()
+        await supervisor.resize(int(words[0]))
+        return await self.await_ready(())
 
     async def kill(self, words: Sequence[str]) -> None:
         """Kill processes. Raises Refused."""

@@ -10,13 +10,14 @@ from typing import Final
 from sentrio.cluster.operator.deployment.local.certificates import DIRECTIVES
 from sentrio.cluster.operator.deployment.local.folder import (
     SENTINEL_PREFIX,
+    count_nodes,
     node_home,
     sentinel_home,
 )
 from sentrio.cluster.operator.deployment.local.plan import ClusterPlan, find_directive
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.up.processes import ManagedProcess
-from sentrio.node.client.address import Address
+from sentrio.node.client.address import LOOPBACK, Address
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.protocol.words import quote, split_words
 from sentrio.node.system.replacement import replace_file
@@ -45,7 +46,8 @@ def prepare(folder: Path, plan: ClusterPlan) -> None:
         for home in homes
     )
     state_name = find_directive(plan.directives, "sync-state-file") or STATE_NAME
-    states = [node_home(folder, address) / state_name for address in plan.addresses]
+    ports = range(plan.port, plan.port + count_nodes(folder, plan))
+    states = [node_home(folder, Address(LOOPBACK, port)) / state_name for port in ports]
     is_switched_off = not plan.sync_replication and any(path.exists() for path in states)
     if old != set(homes) or changed or is_switched_off:
         for path in folder.glob(f"{SENTINEL_PREFIX}*"):

@@ -6,12 +6,16 @@ It has neither a terminal nor a socket. :mod:`.launch` runs it as a process of i
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 import trio
 
+from sentrio.cluster.operator.cli.options import describe_folder
 from sentrio.cluster.operator.deployment.errors import (
     EXPECTED_ERRORS,
     Failed,
@@ -24,14 +28,19 @@ from sentrio.cluster.operator.deployment.local.certificates import (
     open_local_network,
 )
 from sentrio.cluster.operator.deployment.local.folder import (
+    RESIZING,
     ROUTER_HOME,
-    describe_folder,
+    count_nodes,
     node_home,
+    read_size,
     sentinel_home,
+    write_size,
 )
 from sentrio.cluster.operator.deployment.local.plan import SENTINEL_COMMAND, ClusterPlan
 from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.up.formation import form
+from sentrio.cluster.operator.tool.forming import check_memory
+from sentrio.cluster.operator.up.formation import form, reshape
+from sentrio.cluster.operator.up.ports import claim_ports
 from sentrio.cluster.operator.up.processes import ManagedProcess, start, stop
 from sentrio.cluster.operator.up.readiness import (
     await_answers,
@@ -41,6 +50,7 @@ from sentrio.cluster.operator.up.readiness import (
 from sentrio.cluster.operator.up.sentinels import CLUSTER_NAME, CONFIG_NAME, prepare, set_down_after
 from sentrio.node.client.address import LOOPBACK, Address
 from sentrio.node.client.errors import Unreachable
+from sentrio.node.protocol.ports import BUS_PORT_OFFSET
 
 READY_TIMEOUT_SECONDS: Final = 60.0
 """Seconds that a formed cluster may take until it is ready."""
@@ -51,10 +61,12 @@ REPLY_TIMEOUT_SECONDS: Final = 5.0
 class ClusterSupervisor:
     """Runs the cluster in ``folder``, and reports each event to ``log``.
 
-    ``state`` is `starting`, `running` or `stopping`.
+    ``claims`` holds the ports of the plan. ``state`` is `starting`, `running` or `stopping`.
     """
 
-    def __init__(self, plan: ClusterPlan, folder: Path, log: Callable[[str], None]) -> None:
+    def __init__(
+        self, plan: ClusterPlan, folder: Path, claims: ExitStack, log: Callable[[str], None]
+    ) -> None:
         self.plan = plan
         self.folder = folder
         self.log = log
@@ -74,6 +86,9 @@ class ClusterSupervisor:
         self.stopped = trio.Event()
         self.failure: ToolError | Unreachable | None = None
         """Why the cluster stopped without a request."""
+        self._claims = claims
+        self._claimed_nodes = plan.nodes
+        self._resize_scope: trio.CancelScope | None = None
         self._work = trio.CancelScope()
         self._shutdown_scope = trio.CancelScope(shield=True)
         self._all_nodes_exited = trio.Event()
@@ -114,6 +129,8 @@ class ClusterSupervisor:
         else:
             self.log(f"{reason}: stopping all nodes")
             self._work.cancel()
+            if self._resize_scope is not None:
+                self._resize_scope.cancel()
 
     def poll(self) -> None:
         """Report processes that have exited. They are not restarted automatically."""
@@ -161,6 +178,62 @@ class ClusterSupervisor:
                 return problem
             await trio.sleep(POLL_INTERVAL_SECONDS)
 
+    async def resize(self, shards: int) -> None:
+        """Add or remove shards while clients are served. Raises ToolError, Unreachable.
+
+        The nodes with the highest ports go, whatever their roles. If this fails or is interrupted,
+        all nodes keep running, and the next call or start continues.
+        """
+        if self._resize_scope is not None or self.stopping:
+            raise Refused("The cluster is already being resized or stopped.")
+        if ended := [process for process in self.processes if process.ended]:
+            raise Refused(f"The cluster cannot be resized: {self._describe_end(ended[0])}")
+        try:
+            with trio.CancelScope() as self._resize_scope:
+                await self._resize(replace(self.plan, shards=shards))
+                return
+        except OSError as error:
+            raise Failed(f"{self.folder}: {error.strerror or error}") from None
+        finally:
+            self._resize_scope = None
+        raise Failed(
+            "The cluster was stopped while it was being resized. Its next start continues."
+        )
+
+    async def _resize(self, plan: ClusterPlan) -> None:
+        if plan.nodes < len(self.nodes):
+            await check_memory(self.pool, plan.shards)
+        self._claim_ports(plan.nodes)
+        self.log(f"Resizing the cluster to {plan}")
+        write_size(self.folder, plan, max(plan.nodes, len(self.nodes)))
+        self.plan = plan
+        await self._start_nodes(plan.nodes)
+        await reshape(self.pool, plan, self.folder, self.log)
+        removed = self.nodes[plan.nodes :]
+        del self.nodes[plan.nodes :]
+        await stop(removed)
+        for process in removed:
+            shutil.rmtree(process.folder)
+            self.log(f"{process.address} stopped, and its folder was deleted")
+        write_size(self.folder, plan)
+
+    def _claim_ports(self, nodes: int) -> None:
+        """Claim the ports of this many nodes, unless that was done. Raises Refused."""
+        plan = self.plan
+        firsts = [plan.port, plan.port + BUS_PORT_OFFSET, *plan.metrics_ports[:1]]
+        ports = [first + n for first in firsts for n in range(self._claimed_nodes, nodes)]
+        self._claims.enter_context(claim_ports(LOOPBACK, ports, option=""))
+        self._claimed_nodes = max(self._claimed_nodes, nodes)
+
+    async def _start_nodes(self, count: int) -> None:
+        """Start nodes until there are this many, and wait until they answer. Raises ToolError."""
+        self._claim_ports(count)
+        for number in range(len(self.nodes), count):
+            address = Address(LOOPBACK, self.plan.port + number)
+            home = node_home(self.folder, address)
+            self.nodes.append(self._start(self.plan.node_words(address), home, address))
+        await await_answers(self.pool, self.nodes)
+
     async def _run_cluster(self) -> None:
         """Start and form the cluster, and wait until all nodes have exited. Raises ToolError."""
         plan = self.plan
@@ -169,10 +242,8 @@ class ClusterSupervisor:
             prepare(self.folder, plan)
         except OSError as error:
             raise Failed(f"{self.folder}: {error.strerror}") from None
-        for address in plan.addresses:
-            home = node_home(self.folder, address)
-            self.nodes.append(self._start(plan.node_words(address), home, address))
-        await await_answers(self.pool, self.nodes)
+        size = read_size(self.folder)
+        await self._start_nodes(count_nodes(self.folder, plan))
         # The sentinels start during cluster formation, which is mostly idle time. Any earlier, they
         # would replace masters that are still starting.
         self._start_sentinels()
@@ -181,8 +252,17 @@ class ClusterSupervisor:
             self.routers.append(
                 self._start(plan.router_words(), home, Address(LOOPBACK, plan.router))
             )
-        await form(self.pool, plan, self.log)
+        is_resized = size["shards"] != plan.shards or RESIZING in size
+        if not is_resized:
+            await form(self.pool, plan, self.log)
         await self._adjust_sentinels()
+        if is_resized:
+            self.plan = replace(plan, shards=size["shards"])
+            try:
+                await self.resize(plan.shards)
+            except EXPECTED_ERRORS as error:
+                self.log(f"Warning: {error}")
+            plan = self.plan
         await self.await_answers(self.routers)
         self.state = "running"
         problem = await self.await_ready()

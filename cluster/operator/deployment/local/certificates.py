@@ -6,14 +6,15 @@ for clients. The CA's key is discarded, so no further certificates can be issued
 
 from __future__ import annotations
 
-import os
 import shlex
 from pathlib import Path
 from typing import Final
 
 from sentrio.cluster.operator.deployment.encryption import open_network
 from sentrio.node.system.network import Connector, SystemNetwork
+from sentrio.node.system.replacement import replace_file
 
+LOCAL_HOSTS: Final = ("localhost", "127.0.0.1", "::1")
 FOLDER: Final = "tls"
 AUTHORITY: Final = "ca.crt"
 # The paths are relative to the folder of a node or sentinel.
@@ -31,27 +32,30 @@ def prepare(folder: Path) -> None:
     home = folder / FOLDER
     if (home / AUTHORITY).exists():
         return
-    import trustme  # slow to import, and needed only once
+    # Slow to import, and needed only once.
+    from sentrio.cluster.operator.deployment import authority
 
     home.mkdir(parents=True, exist_ok=True)
-    authority = trustme.CA(organization_name="sentrio up")
+    issuer = authority.create_authority("sentrio up")
     for name in ("server", "client"):
-        issued = authority.issue_cert("localhost", "127.0.0.1", "::1", common_name=name)
-        key = os.open(home / f"{name}.key", os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-        with os.fdopen(key, "wb") as file:
-            file.write(issued.private_key_pem.bytes())
-        (home / f"{name}.crt").write_bytes(b"".join(p.bytes() for p in issued.cert_chain_pems))
-    (home / AUTHORITY).write_bytes(authority.cert_pem.bytes())  # last, to mark completion
+        issued = authority.issue_certificate(issuer, name, LOCAL_HOSTS, authority.AUTHORITY_DAYS)
+        replace_file(str(home / f"{name}.key"), issued.key, 0o600)
+        (home / f"{name}.crt").write_bytes(issued.certificate)
+    (home / AUTHORITY).write_bytes(issuer.certificate)  # last, to mark completion
 
 
 def open_local_network(folder: Path, tls: bool) -> Connector:
     """Return the network on which the cluster in ``folder`` can be reached."""
-    home = folder.absolute() / FOLDER
     if not tls:
         return SystemNetwork()
-    return open_network(
-        cacert=str(home / AUTHORITY), cert=str(home / "client.crt"), key=str(home / "client.key")
-    )
+    files = list_client_files(folder)
+    return open_network(cacert=files["cacert"], cert=files["cert"], key=files["key"])
+
+
+def list_client_files(folder: Path) -> dict[str, str]:
+    """Return the paths of a client's files, by the names of redis-cli's options."""
+    names = {"cacert": AUTHORITY, "cert": "client.crt", "key": "client.key"}
+    return {option: str(folder.absolute() / FOLDER / name) for option, name in names.items()}
 
 
 def describe_options(folder: Path, tls: bool) -> str:

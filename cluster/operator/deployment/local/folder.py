@@ -2,7 +2,7 @@
 
 | name | content |
 | --- | --- |
-| `up.json` | the size of the cluster, and its first port |
+| `up.json` | the size of the cluster, its first port, and whether it is being resized |
 | `up.lock` | locked while the cluster runs |
 | `up.sock` | the supervisor's control socket (see `control.py`) |
 | `up.log` | the supervisor's log |
@@ -16,8 +16,8 @@ import contextlib
 import fcntl
 import json
 import os
-import shlex
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -26,7 +26,6 @@ from sentrio.cluster.operator.deployment.local.plan import ClusterPlan
 from sentrio.node.client.address import Address
 from sentrio.node.system.replacement import read_file, replace_file
 
-DEFAULT_FOLDER: Final = Path("sentrio-cluster")
 PLAN_NAME: Final = "up.json"
 LOCK_NAME: Final = "up.lock"
 SOCKET_NAME: Final = "up.sock"
@@ -37,6 +36,8 @@ SENTINEL_PREFIX: Final = "sentinel-"
 ROUTER_HOME: Final = "router"
 SAVED_FIELDS: Final = ("shards", "replicas", "port")
 """The plan's fields that are saved, because the data depends on them."""
+RESIZING: Final = "resizing_nodes"
+"""Saved with them until a new size is reached: how many nodes may have data or be members."""
 
 
 class FolderInUse(Refused):
@@ -61,11 +62,29 @@ def read_size(folder: Path) -> dict[str, int]:
     path = folder / PLAN_NAME
     try:
         found = json.loads(read_file(str(path)))
-        return {name: int(found[name]) for name in SAVED_FIELDS}
+        return {name: int(found[name]) for name in (*SAVED_FIELDS, *found.keys() & {RESIZING})}
     except FileNotFoundError:
         return {}
-    except (OSError, ValueError, KeyError, TypeError) as error:
+    except (OSError, ValueError, AttributeError, KeyError, TypeError) as error:
         raise Refused(f"{path} cannot be read: {error}") from None
+
+
+def write_size(folder: Path, plan: ClusterPlan, resizing_nodes: int = 0) -> None:
+    """Save the plan's fields that :func:`read_size` returns. Raises OSError."""
+    size = {name: getattr(plan, name) for name in SAVED_FIELDS}
+    if resizing_nodes:
+        size[RESIZING] = resizing_nodes
+    replace_file(str(folder / PLAN_NAME), (json.dumps(size) + "\n").encode())
+
+
+def count_nodes(folder: Path, plan: ClusterPlan) -> int:
+    """Return how many nodes must run: the plan's, and those that a resize has yet to remove.
+
+    Raises Refused.
+    """
+    size = read_size(folder)
+    saved = replace(plan, shards=size.get("shards", plan.shards))
+    return max(plan.nodes, saved.nodes, size.get(RESIZING, 0))
 
 
 def require_cluster(folder: Path) -> ClusterPlan:
@@ -80,7 +99,7 @@ def require_cluster(folder: Path) -> ClusterPlan:
 def claim_folder(folder: Path, plan: ClusterPlan) -> Iterator[None]:
     """Lock the folder for this cluster, and create it if it does not exist.
 
-    Raises FolderInUse, or Refused if the folder has a cluster of another size.
+    Raises FolderInUse, or Refused if the folder has a cluster with other replicas or ports.
     """
     try:
         folder.mkdir(parents=True, exist_ok=True)
@@ -95,22 +114,15 @@ def claim_folder(folder: Path, plan: ClusterPlan) -> Iterator[None]:
         ignored = folder / IGNORE_NAME
         if not ignored.exists():
             replace_file(str(ignored), b"*\n")
-        wanted = {name: getattr(plan, name) for name in SAVED_FIELDS}
         found = read_size(folder)
         if not found:
-            replace_file(str(folder / PLAN_NAME), (json.dumps(wanted) + "\n").encode())
-        elif found != wanted:
-            options = " ".join(f"--{name} {value}" for name, value in found.items())
+            write_size(folder, plan)
+        elif (found["replicas"], found["port"]) != (plan.replicas, plan.port):
             raise Refused(
-                f"{folder} has a cluster with other options. Resume it with {options}, or use "
-                "another folder with --dir."
+                f"{folder} has a cluster with other options. Resume it with --replicas "
+                f"{found['replicas']} --port {found['port']}, or use another folder with --dir."
             )
         yield
     finally:
         # A child that was forked meanwhile keeps the lock.
         os.close(lock)
-
-
-def describe_folder(folder: Path) -> str:
-    """Return the option that names the folder on a command line; empty for the default one."""
-    return "" if folder == DEFAULT_FOLDER else f" --dir {shlex.quote(str(folder))}"

@@ -27,6 +27,7 @@ class Node:
     migrating: Mapping[int, int] = field(default_factory=dict)
     importing: Mapping[int, int] = field(default_factory=dict)
     keys: int = 0
+    host: str = "127.0.0.1"
 
     @property
     def id(self) -> str:
@@ -38,7 +39,7 @@ class Node:
         flags = "master" if self.master is None else "slave"
         words = [
             self.id,
-            f"127.0.0.1:{7000 + self.number}@{17000 + self.number}",
+            f"{self.host}:{7000 + self.number}@{17000 + self.number}",
             f"myself,{flags}" if by is self else flags,
             "-" if self.master is None else node_id(self.master),
             "0",
@@ -57,7 +58,7 @@ class Node:
 def member(node: Node, seen: Iterable[Node]) -> Member:
     """Return a node that answers, and that reports the nodes ``seen``."""
     text = "\n".join(other.line(node) for other in seen)
-    return Member(Address("127.0.0.1", 7000 + node.number), parse_view(text), node.keys)
+    return Member(Address(node.host, 7000 + node.number), parse_view(text), node.keys)
 
 
 def topology(*nodes: Node) -> Topology:

@@ -85,5 +85,10 @@ def test_epochs_and_states() -> None:
 
 def test_the_master_with_the_fewest_replicas() -> None:
     cluster = topology(Node(1, FIRST, epoch=1), Node(2, SECOND, epoch=2), Node(3, master=1))
-    assert cluster.master_with_fewest_replicas().id == node_id(2)
-    assert cluster.master_with_fewest_replicas([node_id(2)]).id == node_id(1)
+    assert cluster.master_with_fewest_replicas("").id == node_id(2)
+    assert cluster.master_with_fewest_replicas("", [node_id(2)]).id == node_id(1)
+
+
+def test_a_new_replica_avoids_the_shards_of_its_host() -> None:
+    cluster = topology(Node(1, FIRST), Node(2, SECOND, host="10.0.0.2"), Node(3, master=1))
+    assert cluster.master_with_fewest_replicas("10.0.0.2").id == node_id(1)

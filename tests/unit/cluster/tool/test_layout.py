@@ -9,7 +9,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.tool.layout import count_colocated, plan_layout, split_slots
+from sentrio.cluster.operator.tool.layout import (
+    check_size,
+    count_colocated,
+    plan_layout,
+    split_slots,
+)
 from sentrio.node.client.address import Address
 from sentrio.node.protocol.slots import SLOTS
 
@@ -22,10 +27,14 @@ def nodes(draw: st.DrawFn, replicas: int) -> list[Address]:
     return [Address(f"10.0.0.{draw(st.integers(1, hosts))}", 7000 + n) for n in range(count)]
 
 
+def locate(named: list[Address]) -> dict[Address, str]:
+    return {node: node.host for node in named}
+
+
 @given(st.data(), st.integers(0, 3))
 def test_everybody_has_a_place(data: st.DataObject, replicas: int) -> None:
     named = data.draw(nodes(replicas))
-    places = plan_layout(named, replicas)
+    places = plan_layout(locate(named), replicas)
     assert sorted(place.address for place in places) == sorted(named)
     masters = [place for place in places if place.slots is not None]
     assert len(masters) == len(named) // (replicas + 1)
@@ -36,7 +45,7 @@ def test_everybody_has_a_place(data: st.DataObject, replicas: int) -> None:
         assert len(followers) == len(masters)
         assert min(followers.values()) >= replicas
         assert max(followers.values()) - min(followers.values()) <= 1
-    assert plan_layout(named, replicas) == places  # the same each time
+    assert plan_layout(locate(named), replicas) == places  # the same each time
 
 
 @given(st.integers(2, 6), st.integers(1, 2), st.integers(3, 6))
@@ -45,12 +54,12 @@ def test_equal_hosts_keep_masters_and_replicas_apart(hosts: int, replicas: int, 
     if hosts <= replicas or count // (replicas + 1) < 3:
         return
     named = [Address(f"10.0.0.{n % hosts}", 7000 + n) for n in range(count)]
-    assert count_colocated(plan_layout(named, replicas)) == 0
+    assert count_colocated(plan_layout(locate(named), replicas), locate(named)) == 0
 
 
 def test_one_host_is_possible() -> None:
     named = [Address("127.0.0.1", 7000 + n) for n in range(6)]
-    assert count_colocated(plan_layout(named, 1)) == 3
+    assert count_colocated(plan_layout(locate(named), 1), locate(named)) == 3
 
 
 def test_slots_are_shared_as_redis_does() -> None:
@@ -61,6 +70,6 @@ def test_slots_are_shared_as_redis_does() -> None:
 def test_too_few_nodes() -> None:
     named = [Address("127.0.0.1", 7000 + n) for n in range(5)]
     with pytest.raises(Refused, match="at least 3 masters"):
-        plan_layout(named, 1)
+        check_size(named, 1)
     with pytest.raises(Refused, match="twice"):
-        plan_layout([*named, named[0]], 0)
+        check_size([*named, named[0]], 0)

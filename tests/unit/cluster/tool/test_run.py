@@ -26,7 +26,9 @@ def test_an_error_reply_is_reported_without_a_traceback() -> None:
     @click.command()
     @common_options
     def command(**options: object) -> None:
-        CommandRunner(options, Address("127.0.0.1", 1))(work)
+        runner = CommandRunner(options, Address("127.0.0.1", 1))
+        runner.entries.clear()
+        runner(work)
 
     result = CliRunner().invoke(command, ["--json"])
     assert result.exit_code == EXIT_PROBLEMS

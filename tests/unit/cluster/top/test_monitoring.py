@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from sentrio.cluster.operator.top.monitoring import parse_hello, read_event, read_masters
+from sentrio.cluster.operator.deployment.hello import parse_hello
+from sentrio.cluster.operator.top.monitoring import read_event, read_masters
 from sentrio.cluster.operator.top.survey import Severity
 from sentrio.node.client.address import Address
 from tests.unit.cluster.top.surveys import at

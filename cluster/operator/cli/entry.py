@@ -1,0 +1,95 @@
+"""Finds the server with which a command begins, and how to log in to it.
+
+That is the argument ENTRY, or else the variable SENTRIO_URL, or else the cluster that `sentrio up`
+runs in the working directory.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Any, Final
+
+import click
+import trio
+
+from sentrio.cluster.operator.cli.options import DEFAULT_FOLDER
+from sentrio.cluster.operator.deployment.errors import EXIT_UNREACHABLE, EXPECTED_ERRORS
+from sentrio.cluster.operator.deployment.local.certificates import list_client_files
+from sentrio.cluster.operator.deployment.local.control import ask
+from sentrio.cluster.operator.deployment.local.folder import require_cluster
+from sentrio.cluster.operator.deployment.local.plan import ClusterPlan
+from sentrio.node.client.address import LOOPBACK, Address
+from sentrio.node.client.url import ServerUrl, parse_address_or_url
+
+URL_VARIABLE: Final = "SENTRIO_URL"
+"""Has one URL or several, separated by blanks. The first server that answers is used."""
+FILE_PARAMETERS: Final = {"ssl_ca_certs": "cacert", "ssl_certfile": "cert", "ssl_keyfile": "key"}
+"""The options that redis-py's parameters in a URL stand for."""
+
+
+class _NoCluster(click.ClickException):
+    exit_code = EXIT_UNREACHABLE
+
+
+def choose_entries(
+    entry: Address | None, options: dict[str, Any], fallback: Address | None
+) -> list[Address]:
+    """Return the addresses to try, and add their login and TLS files to ``options``.
+
+    A plain ``entry`` on a host that SENTRIO_URL names uses the login and the files of that URL.
+    ``fallback`` is used if nothing else names a server. Raises ClickException.
+    """
+    folder = options.pop("up_folder")
+    if isinstance(entry, ServerUrl):
+        adopt_url(entry, options)
+        return [entry]
+    urls = _read_variable()
+    if entry is not None:
+        entry = entry.on(LOOPBACK)
+        urls = [url for url in urls if url.host == entry.host]
+    elif not urls:
+        if fallback is not None and folder == DEFAULT_FOLDER and not folder.exists():
+            return [fallback]
+        return _find_local_cluster(folder, options)
+    if urls:
+        adopt_url(urls[0], options)
+    return urls if entry is None else [entry]
+
+
+def adopt_url(url: Address, options: dict[str, Any]) -> None:
+    """Set the options that a URL implies. Its password wins over that of the environment."""
+    if not isinstance(url, ServerUrl):
+        return
+    user, password = url.credentials
+    options["user"] = user or options["user"]
+    options["password"] = password or options["password"]
+    if url.is_secure:
+        options["tls"] = True
+        options["insecure"] |= url.parameters.get("ssl_cert_reqs") == "none"
+        for parameter, option in FILE_PARAMETERS.items():
+            options[option] = options[option] or url.parameters.get(parameter, "")
+
+
+def _read_variable() -> list[Address]:
+    try:
+        words = os.environ.get(URL_VARIABLE, "").split()
+        return [parse_address_or_url(word).on(LOOPBACK) for word in words]
+    except ValueError as error:
+        raise click.UsageError(f"{URL_VARIABLE}: {error}") from None
+
+
+def _find_local_cluster(folder: Path, options: dict[str, Any]) -> list[Address]:
+    try:
+        require_cluster(folder)
+        plan = ClusterPlan(**trio.run(ask, folder, "options"))
+    except EXPECTED_ERRORS as error:
+        raise _NoCluster(
+            f"{error} For any other deployment, give the address of a server as ENTRY, or set "
+            f"{URL_VARIABLE}."
+        ) from None
+    if not options["user"]:
+        options["user"], options["password"] = plan.credentials
+    if plan.tls:
+        options |= {"tls": True, **list_client_files(folder)}
+    return plan.addresses

@@ -1,0 +1,286 @@
+"""The command line of `sentrio deploy`."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+import secrets
+import shlex
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import click
+import trio
+from click.core import ParameterSource
+
+from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.cli.options import ParsedType
+from sentrio.cluster.operator.deploy.folder import (
+    ADMIN_NAME,
+    INSTALLER_NAME,
+    PLAN_NAME,
+    format_url,
+    read_plan,
+    write_folder,
+)
+from sentrio.cluster.operator.deploy.plan import (
+    ROUTER_PORT,
+    DeploymentPlan,
+    Host,
+    add_hosts,
+    lay_out,
+)
+from sentrio.cluster.operator.deployment.errors import EXIT_DONE, Refused, run_reporting_errors
+from sentrio.cluster.operator.tool.names import resolve_host
+from sentrio.help import CliCommand
+from sentrio.node.client.address import Address
+from sentrio.node.client.errors import Unreachable
+from sentrio.node.protocol.numerals import human_size
+
+DEFAULT_FOLDER: Final = Path("sentrio-deployment")
+DEFAULT_IMAGE: Final = "sentrio:latest"
+SECRET_BYTES: Final = 24
+NAME: Final = re.compile(r"[a-z0-9]([a-z0-9._-]*[a-z0-9])?", re.IGNORECASE)
+SIZE: Final = re.compile(r"(\d+(?:\.\d+)?) ?([mgt])i?b?", re.IGNORECASE)
+FIXED_OPTIONS: Final = ("replicas", "tls", "compose", "image")
+"""The options that all hosts of a deployment have in common."""
+
+
+def parse_host(text: str) -> tuple[str, str]:
+    """Parse `HOST` or `HOST=ZONE`. Raises ValueError."""
+    name, separator, zone = text.partition("=")
+    if separator and not NAME.fullmatch(zone):
+        raise ValueError(f"'{zone}' is not the name of a zone. Use letters, digits and hyphens.")
+    return parse_name(name), zone
+
+
+def parse_name(text: str) -> str:
+    """Parse an IP address or a host name. Raises ValueError."""
+    try:
+        address = ipaddress.ip_address(text)
+    except ValueError:
+        if NAME.fullmatch(text) and not text.replace(".", "").isdecimal():
+            return text
+    else:
+        if not address.is_unspecified and "%" not in text:
+            return str(address)
+    raise ValueError(f"'{text}' is not an IP address or a host name. Leave out ports and users.")
+
+
+def parse_size(text: str) -> int:
+    """Parse a size such as `16gb` into bytes. Raises ValueError."""
+    if not (match := SIZE.fullmatch(text)):
+        raise ValueError(f"'{text}' is not a size such as 16gb.")
+    return int(float(match[1]) * (1 << 10 * ("mgt".index(match[2].lower()) + 2)))
+
+
+@dataclass(frozen=True, slots=True)
+class DeployRequest:
+    """The command line. ``given`` has the names of the options that are on it."""
+
+    hosts: Sequence[tuple[str, str]]
+    folder: Path
+    memory: int
+    shards: int | None
+    replicas: int
+    tls: bool
+    tls_names: Sequence[str]
+    compose: bool
+    image: str
+    add: bool
+    overwrite: bool
+    given: frozenset[str]
+
+
+@click.command(
+    cls=CliCommand,
+    examples={
+        "sentrio deploy 10.0.0.1 10.0.0.2 10.0.0.3 --memory 16gb --tls": (
+            "Plan three shards on three hosts, with systemd units and certificates."
+        ),
+        "sentrio deploy --add 10.0.0.4": "Add a host, which brings a fourth shard.",
+        "sentrio deploy --overwrite": "Write all folders again, with renewed certificates.",
+        "sentrio deploy 10.0.1.1=a 10.0.2.1=b 10.0.3.1=c --compose --dir zones": (
+            "Plan containers in three zones."
+        ),
+    },
+    exit_codes={
+        0: "The folders were written.",
+        1: "A file cannot be written.",
+        2: "The command line is wrong.",
+        4: "The hosts do not suffice, or the folder exists. Nothing was written.",
+    },
+)
+@click.argument("hosts", type=ParsedType("host", parse_host), nargs=-1)
+@click.option(
+    "--memory",
+    type=ParsedType("size", parse_size),
+    default="4gb",
+    show_default=True,
+    help="The memory of each host that Sentrio and the system may use.",
+)
+@click.option(
+    "--shards",
+    type=click.IntRange(min=1),
+    show_default="one for each host",
+    help="The number of masters. Each uses one core.",
+)
+@click.option(
+    "--replicas",
+    type=click.IntRange(min=1),
+    default=1,
+    show_default=True,
+    help="The number of replicas of each master.",
+)
+@click.option("--tls", is_flag=True, help="Encrypt all connections, and issue certificates.")
+@click.option(
+    "--tls-name",
+    "tls_names",
+    type=ParsedType("name", parse_name),
+    multiple=True,
+    help="A further name for all certificates, such as a load balancer's. Can be repeated.",
+)
+@click.option("--compose", is_flag=True, help="Write compose files instead of systemd units.")
+@click.option("--image", default=DEFAULT_IMAGE, show_default=True, help="The image for --compose.")
+@click.option(
+    "--dir",
+    "folder",
+    type=click.Path(path_type=Path, file_okay=False),
+    default=DEFAULT_FOLDER,
+    show_default=True,
+    help="The folder to write.",
+)
+@click.option("--add", is_flag=True, help="Add the hosts to the deployment in the folder.")
+@click.option(
+    "--overwrite",
+    is_flag=True,
+    help="Replace the hosts' folders. The passwords and the certificate authority are kept.",
+)
+@click.pass_context
+def deploy(context: click.Context, /, **options: Any) -> None:
+    """Write the configuration for a cluster on three hosts or more.
+
+    HOSTS are the addresses or names at which the hosts reach each other, each optionally followed
+    by =ZONE. The copies of a shard never share a host or a zone. The command connects to no host:
+    it prints what is left to do.
+    """
+    given = [n for n in options if context.get_parameter_source(n) is ParameterSource.COMMANDLINE]
+    request = DeployRequest(**options, given=frozenset(given))
+
+    def work() -> int:
+        plan, hosts = make_plan(request)
+        write_folder(request.folder, plan, hosts)
+        report(request, plan, hosts)
+        return EXIT_DONE
+
+    context.exit(run_reporting_errors(work, partial(click.echo, err=True)))
+
+
+def make_plan(request: DeployRequest) -> tuple[DeploymentPlan, Sequence[Host]]:
+    """Return the plan, and the hosts whose folders to write. Raises Refused, UsageError."""
+    folder, old = request.folder, read_plan(request.folder)
+    if not request.hosts and (request.add or not request.overwrite):
+        raise click.UsageError("Name the hosts: sentrio deploy HOST HOST HOST")
+    if request.hosts and not request.add:
+        if not request.overwrite and folder.exists() and any(folder.iterdir()):
+            raise Refused(
+                f"{folder} is not empty. Use --add for further hosts, --overwrite to replace its "
+                "files, or --dir for another folder."
+            )
+        plan = lay_out(_draft_plan(request, old), request.shards)
+        return plan, plan.hosts
+    if old is None:
+        raise Refused(f"{folder} has no {PLAN_NAME}. Name the deployment's folder with --dir.")
+    fixed = FIXED_OPTIONS if request.add else (*FIXED_OPTIONS, "memory", "shards")
+    if changed := [name for name in fixed if name in request.given]:
+        raise click.UsageError(f"--{changed[0]} is taken from {folder / PLAN_NAME}. Leave it out.")
+    old = _add_names(old, request.tls_names)
+    if not request.add:
+        return old, old.hosts
+    memory = request.memory if "memory" in request.given else old.hosts[-1].memory
+    plan = add_hosts(old, _resolve_hosts(request, memory), request.shards)
+    added = plan.hosts[len(old.hosts) :]
+    for host in added:
+        if not request.overwrite and (folder / host.name).exists():
+            raise Refused(f"{folder / host.name} exists. Use --overwrite to replace its files.")
+    return plan, added
+
+
+def _draft_plan(request: DeployRequest, old: DeploymentPlan | None) -> DeploymentPlan:
+    if "image" in request.given and not request.compose:
+        raise click.UsageError("--image needs --compose.")
+    draft = DeploymentPlan(
+        _resolve_hosts(request, request.memory),
+        request.replicas,
+        password=old.password if old else secrets.token_hex(SECRET_BYTES),
+        cluster_secret=old.cluster_secret if old else secrets.token_hex(SECRET_BYTES),
+        tls=request.tls,
+        image=request.image if request.compose else "",
+    )
+    return _add_names(draft, request.tls_names)
+
+
+def _add_names(plan: DeploymentPlan, names: Sequence[str]) -> DeploymentPlan:
+    if names and not plan.tls:
+        raise click.UsageError("--tls-name needs a deployment with --tls.")
+    return replace(plan, client_names=tuple(dict.fromkeys((*plan.client_names, *names))))
+
+
+def _resolve_hosts(request: DeployRequest, memory: int) -> tuple[Host, ...]:
+    """Look the names up here, since a host may take its own name for its loopback interface."""
+    hosts = []
+    for name, zone in request.hosts:
+        try:
+            ip = trio.run(resolve_host, name)
+        except Unreachable as error:
+            raise Refused(f"{error}. Give the host's IP address instead.") from None
+        if ip != name and ipaddress.ip_address(ip).is_loopback:
+            raise Refused(f"{name} is {ip} here. Give the address at which other hosts reach it.")
+        hosts.append(Host(name, ip, memory, zone))
+    return tuple(hosts)
+
+
+def report(request: DeployRequest, plan: DeploymentPlan, hosts: Sequence[Host]) -> None:
+    """Print the plan, and the commands that are left to run."""
+    display, folder = Display(), shlex.quote(str(request.folder))
+    replicas = f"{plan.replicas} replica{'' if plan.replicas == 1 else 's'}"
+    display.step(
+        f"Wrote {folder}: {plan.shards} shard{'' if plan.shards == 1 else 's'} with {replicas} and "
+        f"room for {human_size(plan.maxmemory)} of data each"
+    )
+    rows = [
+        [
+            h.name,
+            h.zone or "-",
+            human_size(h.memory),
+            h.nodes,
+            "yes" if h.has_sentinel else "-",
+            "yes",
+        ]
+        for h in plan.hosts
+    ]
+    display.table(["host", "zone", "memory#", "nodes#", "sentinel", "router"], rows)
+    if zone := plan.find_weak_zone():
+        display.warn(
+            f"If the zone {zone} fails, no master can be replaced. That takes three zones."
+        )
+    if request.hosts and not request.add and "memory" not in request.given:
+        display.warn("The hosts' memory is assumed. If they have more, use --overwrite --memory.")
+    source = " sentrio" if request.hosts else ""
+    display.step(
+        "\nWith a checkout of Sentrio in ~/sentrio on each host, run:"
+        if source
+        else "\nTo install the new files, run:"
+    )
+    for host in hosts:
+        target = f"[{host.name}]:" if ":" in host.name else f"{host.name}:"
+        copy = shlex.join(["scp", "-r", str(request.folder / host.name), target])
+        display.say(f"  {copy} && ssh {host.name} sudo ./{host.name}/{INSTALLER_NAME}{source}")
+    display.step("\nThe cluster forms itself once the hosts are up. To wait for that:")
+    display.say(f"  . {shlex.quote(str(request.folder / ADMIN_NAME))} && sentrio status --wait 120")
+    display.step("\nApplications connect to the router of any host:")
+    address = Address(hosts[0].name, ROUTER_PORT)
+    display.say(f"  {format_url(request.folder, plan, address, ':$SENTRIO_AUTH@')}")

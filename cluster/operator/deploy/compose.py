@@ -1,0 +1,57 @@
+"""The compose file of one host. Its containers use the host's network and folders."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from sentrio.cluster.operator.deploy.plan import MIB, DeploymentPlan
+from sentrio.cluster.operator.deploy.services import FORM_ENVIRONMENT, TLS_FOLDER, Service
+
+OWNER: Final = 999
+"""The user and group of the image (`deploy/Dockerfile`)."""
+HEADER: Final = """\
+name: sentrio
+
+x-service: &service
+  image: {image}
+  network_mode: host
+  read_only: true
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+  ulimits: {{nofile: 65536}}
+  logging:
+    options: {{max-size: 10m, max-file: "3"}}
+
+services:"""
+
+
+def format_compose_file(plan: DeploymentPlan, services: Sequence[Service]) -> str:
+    """Return the text of the file."""
+    lines = [HEADER.format(image=json.dumps(plan.image))]
+    for service in services:
+        lines += [f"  {service.name}:", *(f"    {line}" for line in _describe(plan, service)), ""]
+    return "\n".join(lines)
+
+
+def _describe(plan: DeploymentPlan, service: Service) -> Iterator[str]:
+    # JSON is a subset of YAML.
+    yield "<<: *service"
+    yield f"command: {json.dumps(['sentrio', *service.arguments])}"
+    yield f"mem_limit: {service.memory // MIB}m"
+    if service.config:
+        yield "restart: unless-stopped"
+        yield f"stop_grace_period: {'10m' if service.kind == 'node' else '20s'}"
+        yield f'environment: {{METRICS_PORT: "{service.metrics_port}"}}'
+    else:
+        yield "restart: on-failure"
+        yield f"env_file: {FORM_ENVIRONMENT}"
+        yield "healthcheck: {disable: true}"
+    yield "volumes:"
+    yield f"  - {service.folder}:{service.folder}"
+    if service.config and not service.config_path.startswith(service.folder):
+        yield f"  - {service.config_path}:{service.config_path}"
+    if plan.tls:
+        # The folder and not its files, so that renewed ones appear.
+        yield f"  - {TLS_FOLDER}:{TLS_FOLDER}:ro"

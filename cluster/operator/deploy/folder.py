@@ -1,0 +1,139 @@
+"""The folder that `sentrio deploy` writes. Only its owner may read it, since it has the secrets.
+
+| name | content |
+| --- | --- |
+| `deployment.json` | the plan, from which hosts are added later |
+| `admin.env` | variables with which `sentrio` and `redis-cli` reach the cluster |
+| `ca.crt`, `ca.key` | with TLS: the certificate that clients trust, and the key that no host gets |
+| `10.0.0.1` ... | everything for one host |
+"""
+
+from __future__ import annotations
+
+import json
+import shlex
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict
+from pathlib import Path
+from typing import Final
+from urllib.parse import quote
+
+from sentrio.cluster.operator.deploy.compose import format_compose_file
+from sentrio.cluster.operator.deploy.installer import format_installer
+from sentrio.cluster.operator.deploy.plan import FIRST_NODE_PORT, DeploymentPlan, Host
+from sentrio.cluster.operator.deploy.services import format_form_environment, list_services
+from sentrio.cluster.operator.deploy.systemd import format_units
+from sentrio.cluster.operator.deployment.authority import (
+    KeyPair,
+    create_authority,
+    issue_certificate,
+)
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.node.client.address import Address
+from sentrio.node.system.replacement import replace_file
+
+PLAN_NAME: Final = "deployment.json"
+ADMIN_NAME: Final = "admin.env"
+AUTHORITY_NAMES: Final = ("ca.crt", "ca.key")
+INSTALLER_NAME: Final = "install"
+CERTIFICATE_DAYS: Final = 2 * 365
+
+
+def read_plan(folder: Path) -> DeploymentPlan | None:
+    """Return the plan in a folder, or None if it has none. Raises Refused."""
+    path = folder / PLAN_NAME
+    try:
+        fields = json.loads(path.read_bytes())
+        return DeploymentPlan(**{**fields, "hosts": tuple(Host(**h) for h in fields["hosts"])})
+    except FileNotFoundError:
+        return None
+    except (OSError, ValueError, KeyError, TypeError) as error:
+        raise Refused(f"{path} cannot be read: {error}. Restore it from a copy.") from None
+
+
+def write_folder(folder: Path, plan: DeploymentPlan, hosts: Sequence[Host]) -> None:
+    """Write the plan, and the folders of these of its hosts. Raises Failed, Refused.
+
+    An authority that the folder has is kept, so clients and other hosts trust the new certificates.
+    """
+    files = {".gitignore": b"*\n", ADMIN_NAME: _format_admin(folder, plan).encode()}
+    authority = None
+    if plan.tls:
+        authority = _read_authority(folder)
+        if authority is None:
+            authority = create_authority("Sentrio deployment")
+            files |= dict(zip(AUTHORITY_NAMES, authority, strict=True))
+    for host in hosts:
+        for name, content in _list_host_files(folder, plan, host, authority).items():
+            files[f"{host.name}/{name}"] = content
+    # Last, so that a run that fails can be repeated.
+    files[PLAN_NAME] = (json.dumps(asdict(plan), indent=2) + "\n").encode()
+    _write_files(folder, files)
+
+
+def format_url(folder: Path, plan: DeploymentPlan, address: Address, login: str = "") -> str:
+    """Return the URL of a server. ``login`` is empty, or ends in `@`."""
+    if not plan.tls:
+        return f"redis://{login}{address}"
+    path = quote(str(folder.absolute() / AUTHORITY_NAMES[0]))
+    return f"rediss://{login}{address}?ssl_ca_certs={path}"
+
+
+def _format_admin(folder: Path, plan: DeploymentPlan) -> str:
+    urls = [format_url(folder, plan, node) for node in plan.nodes if node.port == FIRST_NODE_PORT]
+    return (
+        "# Source this file, and `sentrio status`, `top` and `cluster` need no address.\n"
+        f"export SENTRIO_AUTH={plan.password}\n"
+        "export REDISCLI_AUTH=$SENTRIO_AUTH\n"
+        f"export SENTRIO_URL={shlex.quote(' '.join(urls))}\n"
+    )
+
+
+def _read_authority(folder: Path) -> KeyPair | None:
+    paths = [folder / name for name in AUTHORITY_NAMES]
+    if not any(path.exists() for path in paths):
+        return None
+    try:
+        return KeyPair(*(path.read_bytes() for path in paths))
+    except OSError as error:
+        raise Refused(
+            f"{error.filename}: {error.strerror}. Certificates that the other hosts trust cannot "
+            "be issued without it. Restore it from a copy."
+        ) from None
+
+
+def _list_host_files(
+    folder: Path, plan: DeploymentPlan, host: Host, authority: KeyPair | None
+) -> dict[str, bytes]:
+    services = list_services(plan, host)
+    texts = {Path(each.config_path).name: each.config for each in services if each.config}
+    texts["form.env"] = format_form_environment(plan)
+    texts[INSTALLER_NAME] = format_installer(plan, host, services)
+    if plan.image:
+        texts["compose.yml"] = format_compose_file(plan, services)
+    else:
+        texts |= {f"systemd/{name}": text for name, text in format_units(services).items()}
+    files = {name: text.encode() for name, text in texts.items()}
+    if authority is not None:
+        names = dict.fromkeys((host.ip, host.name, *plan.client_names))
+        try:
+            issued = issue_certificate(authority, host.ip, names, CERTIFICATE_DAYS)
+        except (ValueError, TypeError) as error:
+            raise Refused(
+                f"{' and '.join(AUTHORITY_NAMES)} in {folder} cannot be used: {error} Restore them "
+                "from a copy."
+            ) from None
+        files["tls/ca.crt"] = authority.certificate
+        files["tls/tls.crt"], files["tls/tls.key"] = issued
+    return files
+
+
+def _write_files(folder: Path, files: Mapping[str, bytes]) -> None:
+    try:
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        for name, content in files.items():
+            path = folder / name
+            path.parent.mkdir(parents=True, exist_ok=True)
+            replace_file(str(path), content, 0o700 if path.name == INSTALLER_NAME else 0o600)
+    except OSError as error:
+        raise Failed(f"{error.filename or folder}: {error.strerror}") from None

@@ -1,0 +1,205 @@
+"""Decides what runs on each host, and with how much memory. All sizes are in bytes."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.node.client.address import Address
+from sentrio.node.protocol.numerals import human_size
+
+ROUTER_PORT: Final = 6379
+FIRST_NODE_PORT: Final = 7000
+SENTINEL_PORT: Final = 26379
+MIN_HOSTS: Final = 3
+"""With fewer, one host has at least half of the sentinels."""
+MAX_NODES_PER_HOST: Final = 100
+
+MIB: Final = 1 << 20
+MIN_SYSTEM_MEMORY: Final = 512 * MIB
+SENTINEL_MEMORY: Final = 192 * MIB
+MIN_ROUTER_MEMORY: Final = 384 * MIB
+EMPTY_NODE_MEMORY: Final = 64 * MIB
+DATA_SHARE: Final = 0.6
+"""The part of a node's memory for data. The rest is for fragmentation, buffers, and the pages that
+are copied during a snapshot.
+"""
+MIN_MAXMEMORY: Final = 64 * MIB
+
+
+@dataclass(frozen=True, slots=True)
+class Host:
+    """A machine. ``name`` is as the operator gave it, and may be the same as ``ip``."""
+
+    name: str
+    ip: str
+    memory: int
+    zone: str = ""
+    nodes: int = 0
+    has_sentinel: bool = False
+
+    @property
+    def domain(self) -> str:
+        """What fails together with this host: its zone, or else the host alone."""
+        return self.zone or self.ip
+
+    @property
+    def router_memory(self) -> int:
+        """The router's limit."""
+        return max(MIN_ROUTER_MEMORY, self.memory // 10) // MIB * MIB
+
+    @property
+    def node_memory(self) -> int:
+        """Each node's limit: an equal part of what the system and the other processes leave."""
+        system = max(MIN_SYSTEM_MEMORY, self.memory // 10)
+        rest = self.memory - system - self.router_memory - SENTINEL_MEMORY
+        return rest // max(1, self.nodes) // MIB * MIB
+
+    @property
+    def room(self) -> int:
+        """The greatest `maxmemory` that fits into a node's limit."""
+        return int((self.node_memory - EMPTY_NODE_MEMORY) * DATA_SHARE) // MIB * MIB
+
+
+@dataclass(frozen=True, slots=True)
+class DeploymentPlan:
+    """A cluster on several hosts. ``image`` is empty if systemd runs the servers, not Compose.
+
+    All nodes have the same ``maxmemory``, since any of them may have to hold any shard.
+    ``client_names`` are in all certificates, beside each host's own.
+    """
+
+    hosts: tuple[Host, ...]
+    replicas: int
+    password: str
+    cluster_secret: str
+    tls: bool = False
+    client_names: Sequence[str] = ()
+    image: str = ""
+    maxmemory: int = 0
+
+    @property
+    def nodes(self) -> list[Address]:
+        """The addresses of all nodes. The first node of each host comes before any second."""
+        return [
+            Address(host.ip, FIRST_NODE_PORT + number)
+            for number in range(max(host.nodes for host in self.hosts))
+            for host in self.hosts
+            if number < host.nodes
+        ]
+
+    @property
+    def shards(self) -> int:
+        """The number of masters."""
+        return len(self.nodes) // (self.replicas + 1)
+
+    @property
+    def sentinels(self) -> list[Address]:
+        """The addresses of the sentinels."""
+        return [Address(host.ip, SENTINEL_PORT) for host in self.hosts if host.has_sentinel]
+
+    def find_weak_zone(self) -> str:
+        """Return a zone without which the sentinels have no majority, if there is one."""
+        zones = Counter(host.domain for host in self.hosts if host.has_sentinel)
+        zone, number = zones.most_common(1)[0]
+        return zone if 2 * number > len(self.sentinels) else ""
+
+
+def lay_out(draft: DeploymentPlan, shards: int | None) -> DeploymentPlan:
+    """Return the plan with its nodes, sentinels and `maxmemory`. Raises Refused.
+
+    By default there are as many shards as hosts.
+    """
+    hosts, copies = draft.hosts, draft.replicas + 1
+    _check_hosts(hosts)
+    if len(hosts) < MIN_HOSTS:
+        raise Refused(
+            f"A deployment needs at least {MIN_HOSTS} hosts, so that the sentinels keep a majority "
+            "if one fails. For a cluster on one machine, use `sentrio up`."
+        )
+    if (domains := len({host.domain for host in hosts})) < copies:
+        kind = "zones" if hosts[0].zone else "hosts"
+        raise Refused(
+            f"A master and {draft.replicas} replicas need {copies} {kind}, but there are only "
+            f"{domains}. Add {kind}, or lower --replicas."
+        )
+    placed = _place_sentinels(_place_nodes((), hosts, shards or len(hosts), copies))
+    tightest = min((host for host in placed if host.nodes), key=lambda host: host.room)
+    _check_room(tightest, MIN_MAXMEMORY)
+    return replace(draft, hosts=tuple(placed), maxmemory=tightest.room)
+
+
+def add_hosts(plan: DeploymentPlan, hosts: Sequence[Host], shards: int | None) -> DeploymentPlan:
+    """Return the plan with further hosts, which bring all nodes of the new shards. Raises Refused.
+
+    ``shards`` is the new total. By default the hosts get about as many nodes as the others.
+    """
+    _check_hosts([*plan.hosts, *hosts])
+    copies = plan.replicas + 1
+    usual = max(host.nodes for host in plan.hosts)
+    shards = shards or plan.shards + max(1, len(hosts) * usual // copies)
+    if shards <= plan.shards:
+        raise Refused(f"--shards is the new total, and must be above the present {plan.shards}.")
+    placed = _place_nodes(plan.hosts, hosts, shards, copies)
+    for host in placed:
+        if host.nodes:
+            _check_room(host, plan.maxmemory)
+    return replace(plan, hosts=(*plan.hosts, *placed))
+
+
+def _check_hosts(hosts: Sequence[Host]) -> None:
+    seen: set[str] = set()
+    for host in hosts:
+        if host.ip in seen:
+            raise Refused(f"The deployment has the address {host.ip} twice. Name each host once.")
+        seen.add(host.ip)
+        if bool(host.zone) != bool(hosts[0].zone):
+            zoned, other = (host, hosts[0]) if host.zone else (hosts[0], host)
+            raise Refused(
+                f"{zoned.name} has a zone, but {other.name} has none. Give all hosts a zone, as "
+                "HOST=ZONE, or none."
+            )
+
+
+def _check_room(host: Host, maxmemory: int) -> None:
+    if host.room < maxmemory:
+        raise Refused(
+            f"{human_size(host.memory)} of memory are too little for the {host.nodes} nodes of "
+            f"{host.name}, each with {human_size(maxmemory)} of data. Raise --memory if the host "
+            "has more, or lower --shards."
+        )
+
+
+def _place_nodes(old: Sequence[Host], new: Sequence[Host], shards: int, copies: int) -> list[Host]:
+    """Divide the nodes that are lacking evenly among the ``new`` hosts. Raises Refused.
+
+    No domain gets more nodes than there are shards, so each can be a copy of another shard.
+    """
+    hosts = list(new)
+    domains = Counter(host.domain for host in old for _ in range(host.nodes))
+    while domains.total() < shards * copies:
+        candidates = [at for at, host in enumerate(hosts) if domains[host.domain] < shards]
+        if not candidates:
+            raise Refused(
+                f"{shards} shards would have two copies in the zone {hosts[0].zone}. Add hosts in "
+                "other zones at the same time."
+            )
+        at = min(candidates, key=lambda at: (hosts[at].nodes, domains[hosts[at].domain]))
+        if hosts[at].nodes == MAX_NODES_PER_HOST:
+            raise Refused(f"A host can run {MAX_NODES_PER_HOST} nodes at most. Lower --shards.")
+        hosts[at] = replace(hosts[at], nodes=hosts[at].nodes + 1)
+        domains[hosts[at].domain] += 1
+    return hosts
+
+
+def _place_sentinels(hosts: Sequence[Host]) -> list[Host]:
+    """Give three hosts a sentinel, or five if there are five domains. Domains take turns."""
+    wanted = 5 if len({host.domain for host in hosts}) >= 5 else 3
+    chosen: list[Host] = []
+    while len(chosen) < wanted:
+        used = Counter(host.domain for host in chosen)
+        chosen.append(min((h for h in hosts if h not in chosen), key=lambda h: used[h.domain]))
+    return [replace(host, has_sentinel=host in chosen) for host in hosts]

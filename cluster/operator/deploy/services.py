@@ -1,0 +1,193 @@
+"""The processes of one host, with their command lines and config files.
+
+The paths are the same under systemd and in containers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from sentrio.cluster.operator.deploy.plan import (
+    FIRST_NODE_PORT,
+    MIB,
+    ROUTER_PORT,
+    SENTINEL_MEMORY,
+    SENTINEL_PORT,
+    DeploymentPlan,
+    Host,
+)
+from sentrio.cluster.operator.deployment.local.plan import DATABASES, DOWN_AFTER_MS, NODE_TIMEOUT_MS
+from sentrio.node.client.address import LOOPBACK
+
+CONFIG_FOLDER: Final = "/etc/sentrio"
+DATA_FOLDER: Final = "/var/lib/sentrio"
+TLS_FOLDER: Final = f"{CONFIG_FOLDER}/tls"
+FORM_ENVIRONMENT: Final = f"{CONFIG_FOLDER}/form.env"
+CLUSTER_NAME: Final = "sentrio"
+"""The name by which the sentinels know the cluster."""
+ROUTER_METRICS_PORT: Final = 9119
+SENTINEL_METRICS_PORT: Final = 9120
+FIRST_NODE_METRICS_PORT: Final = 9121
+FAILOVER_TIMEOUT_MS: Final = 10_000
+FORM_WAIT_SECONDS: Final = 60
+"""How long one run of `form` waits for the other hosts. It is started again if it fails."""
+
+
+@dataclass(frozen=True, slots=True)
+class Service:
+    """One process. ``arguments`` follow `sentrio`, and ``memory`` is its limit in bytes.
+
+    `form` ends when its work is done. It has no config file and no metrics.
+    """
+
+    name: str
+    description: str
+    arguments: Sequence[str]
+    memory: int
+    config_path: str = ""
+    config: str = ""
+    metrics_port: int = 0
+
+    @property
+    def kind(self) -> str:
+        """`node`, `sentinel`, `router` or `form`."""
+        return self.name.partition("-")[0]
+
+    @property
+    def folder(self) -> str:
+        """The only folder that the process may write to."""
+        return f"{DATA_FOLDER}/{self.name}"
+
+
+def list_services(plan: DeploymentPlan, host: Host) -> list[Service]:
+    """Return a host's processes in the order in which they start."""
+    return [
+        *([_describe_sentinel(plan, host)] if host.has_sentinel else []),
+        *(_describe_node(plan, host, number) for number in range(host.nodes)),
+        _describe_router(plan, host),
+        _describe_form(plan),
+    ]
+
+
+def _describe_node(plan: DeploymentPlan, host: Host, number: int) -> Service:
+    port, metrics_port = FIRST_NODE_PORT + number, FIRST_NODE_METRICS_PORT + number
+    name = f"node-{port}"
+    lines = [
+        "# A node. CONFIG REWRITE saves changed settings in this file.",
+        *_describe_access(plan, host, name, port, metrics_port),
+        *(["tls-cluster yes"] if plan.tls else []),
+        f"masterauth {plan.password}",
+        f"bind-source-addr {host.ip}",
+        "",
+        "cluster-enabled yes",
+        f"cluster-secret {plan.cluster_secret}",
+        f"cluster-announce-ip {host.ip}",
+        *([f"availability-zone {host.zone}"] if host.zone else []),
+        f"cluster-databases {DATABASES}",
+        f"cluster-node-timeout {NODE_TIMEOUT_MS}",
+        "# A replica that changed its master by itself might end up on that master's host.",
+        "cluster-allow-replica-migration no",
+        "",
+        "# The sentinels replace a failed master with a replica that has all acknowledged writes.",
+        "cluster-replica-no-failover yes",
+        "sync-replication yes",
+        f"sync-sentinels {' '.join(map(str, plan.sentinels))}",
+        f"sync-sentinel-pass {plan.password}",
+        "repl-diskless-sync-delay 0",
+        "appendonly yes",
+        "",
+        f"# The process may use {host.node_memory // MIB}mb. Buffers and snapshots need the rest.",
+        f"maxmemory {plan.maxmemory // MIB}mb",
+    ]
+    path = f"{CONFIG_FOLDER}/{name}.conf"
+    description = f"Sentrio node on port {port}"
+    return Service(
+        name, description, ["node", path], host.node_memory, path, _join(lines), metrics_port
+    )
+
+
+def _describe_sentinel(plan: DeploymentPlan, host: Host) -> Service:
+    entry, quorum = plan.nodes[0], len(plan.sentinels) // 2 + 1
+    if host.nodes:
+        entry = entry._replace(host=host.ip)  # a host that is rebuilt depends on no other
+    lines = [
+        "# A sentinel. It keeps its votes in this file: never replace it with an older copy.",
+        *_describe_access(plan, host, "sentinel", SENTINEL_PORT, SENTINEL_METRICS_PORT),
+        f"bind-source-addr {host.ip}",
+        "",
+        f"sentinel announce-ip {host.ip}",
+        f"sentinel monitor-cluster {CLUSTER_NAME} {entry.host} {entry.port} {quorum}",
+        f"sentinel auth-pass {CLUSTER_NAME} {plan.password}",
+        f"sentinel down-after-milliseconds {CLUSTER_NAME} {DOWN_AFTER_MS}",
+        f"sentinel failover-timeout {CLUSTER_NAME} {FAILOVER_TIMEOUT_MS}",
+    ]
+    path = f"{DATA_FOLDER}/sentinel/sentinel.conf"
+    return Service(
+        "sentinel",
+        "Sentrio sentinel",
+        ["sentinel", path],
+        SENTINEL_MEMORY,
+        path,
+        _join(lines),
+        SENTINEL_METRICS_PORT,
+    )
+
+
+def _describe_router(plan: DeploymentPlan, host: Host) -> Service:
+    lines = [
+        "# A router, at which the whole cluster looks like one server.",
+        *_describe_access(plan, host, "router", ROUTER_PORT, ROUTER_METRICS_PORT),
+        *(["tls-cluster yes"] if plan.tls else []),
+        "",
+        f"cluster {','.join(map(str, plan.nodes))}",
+    ]
+    path = f"{CONFIG_FOLDER}/router.conf"
+    return Service(
+        "router",
+        "Sentrio router",
+        ["router", path],
+        host.router_memory,
+        path,
+        _join(lines),
+        ROUTER_METRICS_PORT,
+    )
+
+
+def _describe_form(plan: DeploymentPlan) -> Service:
+    arguments = [
+        *("cluster", "form", *map(str, plan.nodes), "--replicas", str(plan.replicas)),
+        *("--wait", str(FORM_WAIT_SECONDS), "--yes"),
+        *(("--tls", "--cacert", f"{TLS_FOLDER}/ca.crt") if plan.tls else ()),
+    ]
+    return Service("form", "Forms or joins the Sentrio cluster", arguments, SENTINEL_MEMORY)
+
+
+def format_form_environment(plan: DeploymentPlan) -> str:
+    """Return the file FORM_ENVIRONMENT, which keeps the password off the command line."""
+    return _join([f"SENTRIO_AUTH={plan.password}", f"XDG_STATE_HOME={DATA_FOLDER}/form"])
+
+
+def _describe_access(
+    plan: DeploymentPlan, host: Host, name: str, port: int, metrics_port: int
+) -> Iterator[str]:
+    """Yield the directives that all servers have."""
+    yield f"dir {DATA_FOLDER}/{name}"
+    yield f"metrics-bind {' '.join(dict.fromkeys((host.ip, LOOPBACK)))}"
+    yield f"metrics-port {metrics_port}"
+    yield f"bind {host.ip}"
+    yield f"port {0 if plan.tls else port}"
+    yield f"requirepass {plan.password}"
+    if plan.tls:
+        yield f"tls-port {port}"
+        yield f"tls-cert-file {TLS_FOLDER}/tls.crt"
+        yield f"tls-key-file {TLS_FOLDER}/tls.key"
+        yield f"tls-ca-cert-file {TLS_FOLDER}/ca.crt"
+        yield "tls-auth-clients optional"
+        if name != "router":
+            yield "tls-replication yes"
+
+
+def _join(lines: Sequence[str]) -> str:
+    return "".join(f"{line}\n" for line in lines)

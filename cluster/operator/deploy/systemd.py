@@ -1,0 +1,116 @@
+"""The systemd units of one host: one for each service, and `sentrio.target` for all of them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from sentrio.cluster.operator.deploy.plan import MIB
+from sentrio.cluster.operator.deploy.services import FORM_ENVIRONMENT, Service
+
+RELEASES: Final = "/opt/sentrio"
+"""Has a virtual environment for each installation, and the link `current` to one of them."""
+TARGET: Final = "sentrio.target"
+
+SERVER: Final = """\
+Type=notify
+Restart=always
+RestartSec=1
+LimitNOFILE=65536
+"""
+BY_KIND: Final = {
+    "node": f"""{SERVER}\
+# Loading a large dataset takes long, and so does the last snapshot.
+TimeoutStartSec=infinity
+TimeoutStopSec=10min
+# Only the server is told to stop. It ends its forked children itself.
+KillMode=mixed
+# If a child runs out of memory, only its snapshot fails.
+OOMPolicy=continue
+OOMScoreAdjust=-500
+""",
+    "sentinel": f"{SERVER}TimeoutStopSec=20s\nOOMScoreAdjust=-900\n",
+    "router": f"{SERVER}TimeoutStopSec=20s\nOOMScoreAdjust=-500\n",
+    "form": f"""\
+Type=exec
+EnvironmentFile={FORM_ENVIRONMENT}
+# It fails as long as other hosts are missing.
+Restart=on-failure
+RestartSec=2
+""",
+}
+SANDBOX: Final = """\
+# Restrict the process to network connections and its own files.
+NoNewPrivileges=yes
+ProtectSystem=strict
+ProtectHome=yes
+PrivateTmp=yes
+PrivateDevices=yes
+ProtectClock=yes
+ProtectControlGroups=yes
+ProtectHostname=yes
+ProtectKernelLogs=yes
+ProtectKernelModules=yes
+ProtectKernelTunables=yes
+ProtectProc=invisible
+RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX
+RestrictNamespaces=yes
+RestrictRealtime=yes
+RestrictSUIDSGID=yes
+RemoveIPC=yes
+LockPersonality=yes
+MemoryDenyWriteExecute=yes
+CapabilityBoundingSet=
+SystemCallArchitectures=native
+SystemCallFilter=@system-service
+SystemCallFilter=~@privileged @resources
+SystemCallFilter=setrlimit prlimit64 sched_setattr
+SystemCallErrorNumber=EPERM
+UMask=0077
+"""
+
+
+def name_unit(service: Service) -> str:
+    """Return the name of a service's unit."""
+    return f"sentrio-{service.name}.service"
+
+
+def format_units(services: Sequence[Service]) -> dict[str, str]:
+    """Return the texts of all units by file name."""
+    target = (
+        "[Unit]\nDescription=Sentrio\n"
+        f"Wants={' '.join(map(name_unit, services))}\n\n"
+        "[Install]\nWantedBy=multi-user.target\n"
+    )
+    return {TARGET: target} | {name_unit(each): _format_unit(each, services) for each in services}
+
+
+def _format_unit(service: Service, services: Sequence[Service]) -> str:
+    # Units stop in reverse order. A master needs the sentinels to go on without its replica.
+    needed = {"node": "sentinel", "form": "node"}.get(service.kind)
+    after = ["network-online.target", *(name_unit(s) for s in services if s.kind == needed)]
+    command = [f"{RELEASES}/current/bin/sentrio", *service.arguments]
+    if service.config:
+        command += ["--supervised", "systemd"]
+    lines = [
+        "[Unit]",
+        f"Description={service.description}",
+        f"PartOf={TARGET}",
+        "Wants=network-online.target",
+        f"After={' '.join(after)}",
+        "StartLimitIntervalSec=0",
+        "",
+        "[Service]",
+        f"ExecStart={' '.join(command)}",
+        f"SyslogIdentifier=sentrio-{service.name}",
+        "User=sentrio",
+        "Group=sentrio",
+        f"StateDirectory=sentrio/{service.name}",
+        "StateDirectoryMode=0750",
+        f"WorkingDirectory={service.folder}",
+        *([f"ReadWritePaths={service.config_path}"] if service.kind == "node" else []),
+        f"MemoryMax={service.memory // MIB}M",
+        BY_KIND[service.kind],
+        SANDBOX,
+    ]
+    return "\n".join(lines)

@@ -1,0 +1,156 @@
+"""Collects the configuration of a cluster's nodes, sentinels and routers, for :mod:`.risks`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+import trio
+
+from sentrio.cluster.operator.deployment.hello import HELLO_CHANNEL, find_sentinel
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.deployment.routers import RouterReport
+from sentrio.cluster.operator.deployment.topology import Topology
+from sentrio.node.client.address import Address, parse_address
+from sentrio.node.client.codec import parse_pairs
+from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.info import parse_info
+
+HELLO_TIMEOUT_SECONDS: Final = 3.0
+"""Sentinels announce themselves every two seconds."""
+OPTIONAL_TIMEOUT_SECONDS: Final = 1.0
+"""For sentinels and routers, whose addresses may belong to another network."""
+
+
+@dataclass(eq=False, slots=True)
+class ServerFacts:
+    """What a server has told about itself. Whatever it has refused to tell is empty.
+
+    ``is_open`` means that it executes commands without a password. ``settings`` are a node's
+    directives. ``down_after`` is a sentinel's greatest `down-after-milliseconds` for the cluster.
+    """
+
+    address: Address
+    is_open: bool = False
+    info: Mapping[str, str] = field(default_factory=dict)
+    settings: Mapping[str, str] = field(default_factory=dict)
+    down_after: int = 0
+
+    @property
+    def zone(self) -> str:
+        """The `availability-zone`."""
+        return self.info.get("availability_zone", "")
+
+    @property
+    def program(self) -> str:
+        """The name and version of the program."""
+        names = ("sentrio_version", "valkey_version", "redis_version")
+        return next((f"{name} {self.info[name]}" for name in names if name in self.info), "")
+
+
+@dataclass(frozen=True, slots=True)
+class Inventory:
+    """All servers of a cluster. ``is_monitored`` also holds if its sentinels were not found."""
+
+    nodes: Sequence[ServerFacts]
+    sentinels: Sequence[ServerFacts] = ()
+    routers: Sequence[ServerFacts] = ()
+    is_monitored: bool = False
+
+    @property
+    def servers(self) -> list[ServerFacts]:
+        """The nodes, sentinels and routers."""
+        return [*self.nodes, *self.sentinels, *self.routers]
+
+
+async def take_inventory(
+    pool: NodePool, topology: Topology, routers: Iterable[RouterReport], sentinel: Address | None
+) -> Inventory:
+    """Query all servers. ``sentinel`` is one that the operator has named."""
+    nodes = [ServerFacts(member.address) for member in topology.in_order()]
+    others = [ServerFacts(router.address) for router in routers if router.is_up]
+    async with trio.open_nursery() as nursery:
+        for node in nodes:
+            nursery.start_soon(_inspect_node, pool, node)
+        for router in others:
+            nursery.start_soon(_inspect_router, pool, router)
+    is_monitored = sentinel is not None
+    known = [] if sentinel is None else [sentinel]
+    for node in nodes:
+        if node.settings.get("sync-replication") == "yes":
+            known += map(parse_address, node.settings["sync-sentinels"].split())
+    for master in [] if known else topology.masters()[:1]:
+        is_monitored, known = await _listen_for_sentinel(pool, master.address)
+    sentinels = await _inspect_sentinels(pool, topology, known)
+    return Inventory(nodes, sentinels, others, is_monitored or bool(sentinels))
+
+
+async def _is_open(pool: NodePool, address: Address, limit: float) -> bool:
+    """Return whether a server needs no password. Raises Unreachable."""
+    with closing(pool.open_anonymous(Address(*address), limit)) as connection:
+        (reply,) = await connection.pipeline([["INFO", "server"]])
+    return not isinstance(reply, ErrorReply)
+
+
+async def _inspect_node(pool: NodePool, node: ServerFacts) -> None:
+    with suppress(Unreachable):
+        requests = [["INFO", "server"], ["INFO", "tls"], ["CONFIG", "GET", "*"]]
+        server, tls, settings = await pool.pipeline(node.address, requests)
+        node.info = parse_info(server) | parse_info(tls)
+        if isinstance(settings, list):
+            node.settings = parse_pairs(settings)
+        node.is_open = await _is_open(pool, node.address, pool.timeout)
+
+
+async def _inspect_router(pool: NodePool, router: ServerFacts) -> None:
+    with suppress(Unreachable), closing(pool.open(router.address, OPTIONAL_TIMEOUT_SECONDS)) as own:
+        router.is_open = await _is_open(pool, router.address, OPTIONAL_TIMEOUT_SECONDS)
+        router.info = parse_info((await own.pipeline([["INFO", "tls"]]))[0])
+
+
+async def _listen_for_sentinel(pool: NodePool, master: Address) -> tuple[bool, list[Address]]:
+    """Return whether sentinels may monitor a master, and one of them if it announces itself."""
+    with suppress(ErrorReply, Unreachable), trio.move_on_after(HELLO_TIMEOUT_SECONDS):
+        if not (await pool.call(master, "PUBSUB", "NUMSUB", HELLO_CHANNEL))[1]:
+            return False, []
+        with closing(pool.open(master, pool.timeout)) as connection:
+            return True, [(await find_sentinel(connection))[0]]
+    return True, []
+
+
+async def _inspect_sentinels(
+    pool: NodePool, topology: Topology, known: Iterable[Address]
+) -> list[ServerFacts]:
+    """Query these sentinels, and those that they know. One that does not answer is listed, too."""
+    found: dict[Address, ServerFacts] = {}
+    ids = topology.members.keys() | topology.absent.keys()
+
+    def add(address: Address) -> None:
+        if address not in found:
+            found[address] = ServerFacts(address)
+            nursery.start_soon(inspect, found[address])
+
+    async def inspect(sentinel: ServerFacts) -> None:
+        with suppress(ErrorReply, Unreachable):
+            sentinel.is_open = await _is_open(pool, sentinel.address, OPTIONAL_TIMEOUT_SECONDS)
+            connect = pool.open_anonymous if sentinel.is_open else pool.open
+            with closing(connect(sentinel.address, OPTIONAL_TIMEOUT_SECONDS)) as connection:
+                sentinel.info = parse_info(await connection.call("INFO", "server", "tls"))
+                masters = map(parse_pairs, await connection.call("SENTINEL", "MASTERS"))
+                shards = [shard for shard in masters if shard.get("node-id") in ids]
+                for shard in shards:
+                    timeout = int(shard["down-after-milliseconds"])
+                    sentinel.down_after = max(sentinel.down_after, timeout)
+                for shard in shards[:1]:
+                    for peer in await connection.call("SENTINEL", "SENTINELS", shard["name"]):
+                        fields = parse_pairs(peer)
+                        add(Address(fields["ip"], int(fields["port"])))
+
+    async with trio.open_nursery() as nursery:
+        for address in known:
+            add(address)
+    # A sentinel may be known by a name and by its address.
+    distinct = {each.info.get("run_id") or each.address: each for each in found.values()}
+    return sorted(distinct.values(), key=lambda each: each.address)

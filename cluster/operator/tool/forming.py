@@ -1,0 +1,390 @@
+"""`form`: makes one cluster of a list of nodes, in whatever state they are.
+
+Every step is derived from a new survey, so an interrupted run needs no cleanup, and the command
+can run whenever a host starts. The steps, in order:
+
+1. Create the cluster if there is none. That needs all nodes, since any of them may know of one.
+2. Let the other nodes join, and forget the members that they replace.
+3. Move all slots away from the shards that are to go.
+4. Give each shard its replicas (:mod:`.placement`).
+5. Move slots to the new shards.
+6. Remove the members that are to go, after a failover if they are masters.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+
+from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.deployment.topology import Member, Topology
+from sentrio.cluster.operator.tool import membership
+from sentrio.cluster.operator.tool.journal import ReshardJournal
+from sentrio.cluster.operator.tool.move_options import MoveOptions
+from sentrio.cluster.operator.tool.names import resolve_host
+from sentrio.cluster.operator.tool.placement import (
+    Attachment,
+    PlacedNode,
+    choose_masters,
+    plan_attachments,
+)
+from sentrio.cluster.operator.tool.reshaping import RebalanceRequest, rebalance
+from sentrio.node.client.address import Address
+from sentrio.node.client.errors import ErrorReply, Unreachable, WrongPassword
+from sentrio.node.client.info import parse_info
+from sentrio.node.client.topology import NodeLine
+from sentrio.node.protocol.numerals import human_size
+from sentrio.node.protocol.slots import SLOTS
+
+POLL_INTERVAL_SECONDS: Final = 0.25
+RESYNC_TIMEOUT_SECONDS: Final = 3600.0
+"""Seconds that a new replica may take to copy its master's data."""
+FAILOVER_TIMEOUT_SECONDS: Final = 30.0
+LOCK_NAME: Final = "sentrio-form"
+"""The name of the connections by which concurrent runs take turns."""
+
+
+@dataclass(frozen=True, slots=True)
+class FormRequest:
+    """The options of `form`.
+
+    ``prune`` removes the members that are not in ``nodes``. ``wait`` is how many seconds to wait
+    for nodes that do not answer. ``journal`` is the folder that records unfinished rebalancing.
+    """
+
+    nodes: Sequence[Address]
+    replicas: int
+    journal: Path
+    prune: bool = False
+    wait: float = 0.0
+
+
+async def form(
+    pool: NodePool, request: FormRequest, options: MoveOptions, display: Display
+) -> tuple[dict[str, Any], bool]:
+    """Create, repair, grow or shrink a cluster until it consists of the requested nodes.
+
+    Return the JSON document, and whether all nodes are members now. Raises Declined, Failed,
+    Refused, Unreachable.
+    """
+    if len(set(request.nodes)) != len(request.nodes):
+        raise Refused("A node is listed twice. Name each node once.")
+    if len(request.nodes) <= request.replicas:
+        raise Refused(
+            f"A master with {request.replicas} replicas takes {request.replicas + 1} nodes, but "
+            f"only {len(request.nodes)} are given."
+        )
+    roll = await _await_nodes(pool, request, display)
+    async with _take_turns(pool, next(iter(roll.answering)), display):
+        roll = await _call_roll(pool, request.nodes)
+        if roll.entry is None:
+            roll.require_all("The cluster cannot be created")
+            document = await membership.create(
+                pool, request.nodes, request.replicas, display, min_masters=1
+            )
+            return {"state": "created", "changed": document["changed"], "missing": []}, True
+        if request.prune:
+            roll.require_all("No node can be removed")
+        pool.entry = roll.entry.address
+        changed = await _Formation(pool, request, roll, options, display).run()
+    for reason in roll.missing.values():
+        display.bad(f"A node has not joined: {reason}")
+    missing = [str(address) for address in roll.missing]
+    return {"state": "formed", "changed": changed, "missing": missing}, not missing
+
+
+async def check_memory(pool: NodePool, shards: int) -> None:
+    """Raise Refused if this many shards cannot hold the data, and would refuse or evict keys."""
+    answers = await pool.broadcast((await pool.survey()).masters(), [["INFO", "memory"]])
+    infos = [parse_info(each[0]) for each in answers.values() if isinstance(each, list)]
+    limits = [limit for info in infos if (limit := int(info.get("maxmemory", 0)))]
+    data = sum(int(info.get("used_memory_dataset", 0)) for info in infos)
+    if limits and data > shards * min(limits):
+        raise Refused(
+            f"The data ({human_size(data)}) would exceed {shards} times the nodes' maxmemory "
+            f"({human_size(min(limits))}). Raise maxmemory, or keep more shards."
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class _Roll:
+    """The listed nodes, by their listed addresses.
+
+    ``silent`` has the reason for each that does not answer, and ``missing`` for those of them that
+    are no members either. ``entry`` is a node that knows an owner for every slot.
+    """
+
+    answering: dict[Address, Member]
+    silent: dict[Address, str]
+    missing: dict[Address, str]
+    entry: Member | None
+
+    def require_all(self, consequence: str) -> None:
+        """Raise Unreachable if a node does not answer."""
+        if self.silent:
+            reasons = "; ".join(self.silent.values())
+            raise Unreachable(f"{consequence} until all nodes answer: {reasons}")
+
+
+async def _call_roll(pool: NodePool, nodes: Sequence[Address]) -> _Roll:
+    """Ask all listed nodes for their views. Raises Refused, WrongPassword."""
+    found: dict[Address, Member] = {}
+    silent: dict[Address, str] = {}
+    resolved: dict[Address, Address] = {}
+
+    async def ask(node: Address) -> None:
+        try:
+            resolved[node] = Address(await resolve_host(node.host), node.port)
+            found[node] = await pool.inspect(resolved[node])
+        except WrongPassword:
+            raise
+        except Unreachable as error:
+            silent[node] = str(error)
+
+    async with trio.open_nursery() as nursery:
+        for node in nodes:
+            nursery.start_soon(ask, node)
+    answering = {node: found[node] for node in nodes if node in found}
+    entry = next(filter(_knows_all_slots, answering.values()), None)
+    lines = entry.view.members().values() if entry else ()
+    missing = {
+        node: silent[node]
+        for node in nodes
+        if node in silent and not any(_is_at(line, resolved.get(node, node)) for line in lines)
+    }
+    return _Roll(answering, silent, missing, entry)
+
+
+def _knows_all_slots(member: Member) -> bool:
+    return sum(line.slots.bit_count() for line in member.view.lines.values()) >= SLOTS
+
+
+def _is_at(line: NodeLine, address: Address) -> bool:
+    return line.port == address.port and address.host in (line.host, line.hostname)
+
+
+async def _await_nodes(pool: NodePool, request: FormRequest, display: Display) -> _Roll:
+    """Wait for the nodes that are needed. Raises Unreachable if none answers in time."""
+    deadline = trio.current_time() + request.wait
+    reported: list[Address] = []
+    while True:
+        roll = await _call_roll(pool, request.nodes)
+        needed = [n for n in request.nodes if n in (roll.silent if request.prune else roll.missing)]
+        if not needed or trio.current_time() >= deadline:
+            if not roll.answering:
+                roll.require_all("The cluster cannot be formed")
+            return roll
+        if needed != reported:
+            reported = needed
+            display.say(f"Waiting for {', '.join(map(str, needed))}")
+        await trio.sleep(POLL_INTERVAL_SECONDS)
+
+
+@contextlib.asynccontextmanager
+async def _take_turns(pool: NodePool, node: Address, display: Display) -> AsyncIterator[None]:
+    """Wait until no earlier run is connected to a node. Raises Unreachable.
+
+    The oldest connection with LOCK_NAME holds the lock, so a run that dies releases it. A user who
+    may not list clients goes ahead without it.
+    """
+    with contextlib.closing(pool.open(node, pool.timeout)) as connection:
+        with contextlib.suppress(ErrorReply):
+            own = await connection.call("CLIENT", "ID")
+            await connection.call("CLIENT", "SETNAME", LOCK_NAME)
+            has_waited = False
+            while True:
+                # Another run may have an older connection, and not have named it yet.
+                await trio.sleep(POLL_INTERVAL_SECONDS)
+                listing = await connection.call("CLIENT", "LIST", "TYPE", "normal")
+                if own == min(_list_lock_holders(listing.decode(errors="replace"))):
+                    break
+                if not has_waited:
+                    has_waited = True
+                    display.say("Waiting for another `sentrio cluster form` to finish")
+        yield
+
+
+def _list_lock_holders(listing: str) -> list[int]:
+    lines = [line for line in listing.splitlines() if f" name={LOCK_NAME} " in line]
+    return [int(line.split()[0].removeprefix("id=")) for line in lines]
+
+
+class _Formation:
+    """Steps 2 to 6, for a cluster that exists."""
+
+    def __init__(
+        self,
+        pool: NodePool,
+        request: FormRequest,
+        roll: _Roll,
+        options: MoveOptions,
+        display: Display,
+    ) -> None:
+        self._pool = pool
+        self._request = request
+        self._options = options
+        self._display = display
+        self._listed = {member.id: member for member in roll.answering.values()}
+        self._addresses = [*roll.answering, *(member.address for member in self._listed.values())]
+        self._shards = (len(request.nodes) - len(roll.missing)) // (request.replicas + 1)
+
+    async def run(self) -> bool:
+        """Carry out all steps, and return whether anything has changed."""
+        topology = await self._pool.survey()
+        owners = sum(bool(line.slots) for line in topology.lines())
+        if not self._request.prune:
+            self._shards = max(self._shards, owners)
+        joining = [m for m in self._listed.values() if m.id not in topology.members]
+        replaced = [line.id for line in topology.absent.values() if self._is_replaced(line)]
+        nodes = await self._place(topology)
+        masters = choose_masters(nodes, self._shards)
+        leaving = [node.id for node in nodes if node.is_leaving and node.id not in replaced]
+        changes = [
+            *(f"{member.name} will join the cluster" for member in joining),
+            *(
+                f"{topology.name(each)} has been replaced, and will be forgotten"
+                for each in replaced
+            ),
+            *(f"{topology.name(each)} will be removed" for each in leaving),
+        ]
+        if self._shards != owners and (joining or len(masters) != owners):
+            changes.append(f"Slots will move from {owners} shards to {self._shards}")
+        elif self._open_journal(topology).load() is not None:
+            changes.append("An interrupted run will finish moving slots")
+        if not changes and plan_attachments(nodes, masters, self._request.replicas):
+            changes.append("Spare nodes will become replicas")
+        if not changes:
+            self._display.good("These nodes already form a cluster. Nothing to do.")
+            return False
+        for change in changes:
+            self._display.say(change)
+        if self._display.dry_run:
+            return False
+        if self._shards < owners:
+            await check_memory(self._pool, self._shards)
+        self._display.confirm("Change the cluster?")
+        self._display.yes = True
+        await self._change(joining, replaced)
+        return True
+
+    async def _change(self, joining: Sequence[Member], replaced: Sequence[str]) -> None:
+        pool, display = self._pool, self._display
+        # A master that has come back empty keeps its slots until a replica has taken over.
+        await membership.survey_healthy(pool, FAILOVER_TIMEOUT_SECONDS)
+        for node_id in replaced:
+            await membership.del_node(pool, node_id, False, self._options, display)
+        for member in joining:
+            await membership.add_node(pool, member.address, False, "", display)
+        topology = await pool.survey_when_loaded()
+        masters = choose_masters(await self._place(topology), self._shards)
+        if any(master.me.slots and master.id not in masters for master in topology.masters()):
+            await self._rebalance(topology, masters)
+            topology = await pool.survey_when_loaded()
+        for step in plan_attachments(await self._place(topology), masters, self._request.replicas):
+            await self._attach(topology, step)
+        topology = await pool.survey_when_loaded()
+        is_unfinished = self._open_journal(topology).load() is not None
+        if is_unfinished or any(
+            not master.me.slots for master in topology.masters() if master.id in masters
+        ):
+            await self._rebalance(topology, masters)
+        if self._request.prune:
+            await self._remove_unlisted()
+        if len(masters) < self._shards:
+            display.warn(
+                f"The cluster has {len(masters)} shards instead of {self._shards}, because all "
+                "other nodes are replicas. Remove some with `del-node`, and run this again."
+            )
+        display.good(f"The cluster has {len(masters)} shards")
+
+    def _is_replaced(self, line: NodeLine) -> bool:
+        """Return whether another node answers where this member used to be."""
+        if line.id in self._listed:
+            return False
+        # Nodes erase the address of a member at which they have found another node.
+        return "noaddr" in line.flags or any(_is_at(line, each) for each in self._addresses)
+
+    async def _place(self, topology: Topology) -> list[PlacedNode]:
+        """Describe the members for the planner, those that are listed first and in their order."""
+        zones = await self._pool.fetch_zones(topology.members.values())
+        order = {node_id: position for position, node_id in enumerate(self._listed)}
+        nodes = []
+        for line in sorted(topology.lines(), key=lambda line: order.get(line.id, len(order))):
+            member = topology.members.get(line.id)
+            nodes.append(
+                PlacedNode(
+                    line.id,
+                    zones.get(line.id) or (member.address.host if member else line.host),
+                    line.master,
+                    line.slots.bit_count(),
+                    is_up=member is not None,
+                    is_leaving=self._request.prune and line.id not in self._listed,
+                )
+            )
+        return nodes
+
+    def _open_journal(self, topology: Topology) -> ReshardJournal:
+        return ReshardJournal(
+            self._request.journal / "form", [each.id for each in topology.lines()]
+        )
+
+    async def _rebalance(self, topology: Topology, masters: Sequence[str]) -> None:
+        """Divide the slots evenly among ``masters``.
+
+        Uneven shares alone do not make a later run do this, since the operator may have chosen
+        them. So the journal records that it is unfinished.
+        """
+        journal = self._open_journal(topology)
+        try:
+            journal.save({}, "", [])
+        except OSError as error:
+            self._display.warn(
+                f"{journal.path} cannot be written: {error.strerror}. If this run is interrupted, "
+                "finish it with `sentrio cluster rebalance`."
+            )
+        weights = {master.id: float(master.id in masters) for master in topology.masters()}
+        request = RebalanceRequest(weights, threshold=0.0, use_empty=True)
+        await rebalance(self._pool, request, self._options, self._display)
+        journal.clear()
+
+    async def _attach(self, topology: Topology, step: Attachment) -> None:
+        """Make a node a replica, and wait until it could replace its master."""
+        name, master = topology.name(step.node), topology.name(step.master)
+        self._display.say(f"{name} becomes a replica of {master}")
+        await membership.replicate(self._pool, topology.members[step.node].address, step.master)
+        await self._await_replica(step, name)
+
+    async def _await_replica(self, step: Attachment, name: str) -> None:
+        await self._pool.wait_for(
+            lambda now: (
+                now.is_caught_up(step.node)
+                and all(m.view.lines[step.node].master == step.master for m in now.members.values())
+            ),
+            f"{name} did not catch up with its master",
+            RESYNC_TIMEOUT_SECONDS,
+        )
+
+    async def _remove_unlisted(self) -> None:
+        pool, display = self._pool, self._display
+        topology = await pool.survey_when_loaded()
+        for master in topology.masters():
+            if master.me.slots and master.id not in self._listed:
+                heirs = [
+                    each for each in topology.replicas_of(master.id) if each.id in self._listed
+                ]
+                if not heirs:
+                    raise Failed(f"No listed node can take over from {master.name}.")
+                await self._await_replica(Attachment(heirs[0].id, master.id), heirs[0].name)
+                await membership.fail_over(pool, heirs[0].id, "", FAILOVER_TIMEOUT_SECONDS, display)
+        topology = await pool.survey_when_loaded()
+        unlisted = [line for line in topology.lines() if line.id not in self._listed]
+        # Replicas go first, or they would copy the data of another master just to be removed.
+        for line in sorted(unlisted, key=lambda line: line.is_master):
+            await membership.del_node(pool, line.id, False, self._options, display)

@@ -1,0 +1,135 @@
+"""A survey on one screen, for `sentrio status`: a line for each shard, and what is wrong."""
+
+from __future__ import annotations
+
+import textwrap
+from collections.abc import Sequence
+from typing import Final
+
+from rich.text import Text
+
+from sentrio.cluster.operator.deployment.guarantees import ASYNCHRONOUS, REPLICAS
+from sentrio.cluster.operator.top.survey import NodeStatus, ServerRole, Severity, Survey
+from sentrio.cluster.operator.top.table import (
+    GAP,
+    STYLES,
+    count,
+    draw_failover,
+    draw_state,
+    format_bytes,
+)
+
+MAX_SHARDS: Final = 8
+MAX_PROBLEMS: Final = 5
+HEADER: Final = ("master", "replicas", "keys", "memory", "ops/s", "state")
+NUMBER_COLUMNS: Final = range(1, 5)
+
+
+def list_problems(survey: Survey) -> list[str]:
+    """Return what is wrong, the most serious first. A healthy deployment has nothing."""
+    faulty = [server for server in survey.all() if server.level is not Severity.GOOD]
+    faulty.sort(key=lambda server: -server.level)
+    problems = [f"{_name(server)}: {draw_state(server).plain}" for server in faulty]
+    verdict, level = survey.verdict
+    if survey.uncovered or (level is Severity.BAD and not faulty):
+        problems.insert(0, verdict)
+    problems += [f"{_name(node)}: not in sync" for node in survey.nodes if _is_catching_up(node)]
+    return [*problems, *survey.warnings]
+
+
+def _name(server: NodeStatus) -> str:
+    return f"{server.role.value or 'node'} {server.address}"
+
+
+def _is_catching_up(node: NodeStatus) -> bool:
+    is_well = node.role is ServerRole.REPLICA and node.level is Severity.GOOD
+    return is_well and node.is_eligible and not node.is_in_sync
+
+
+def format_summary(survey: Survey, width: int) -> list[Text]:
+    """Return the lines of the screen. There are about 25 at most, for any number of nodes."""
+    problems = list_problems(survey)
+    lines = [_draw_headline(survey, problems), Text(), *_draw_shards(survey), Text()]
+    facts = {
+        "sentinels": _draw_count(survey.sentinels),
+        "routers": _draw_count(survey.routers),
+        "failovers": Text(_describe_guarantee(survey.masters)),
+        "the last": draw_failover(survey.failovers[0], "") if survey.failovers else Text(),
+    }
+    lines += [Text.assemble((f"{name:<11}", "dim"), text) for name, text in facts.items() if text]
+    if problems:
+        lines.append(Text())
+    for problem in problems[:MAX_PROBLEMS]:
+        wrapped = textwrap.wrap(problem, width, initial_indent="- ", subsequent_indent="  ")
+        lines += map(Text, wrapped)
+    if len(problems) > MAX_PROBLEMS:
+        lines.append(Text(f"- and {len(problems) - MAX_PROBLEMS} more, which `sentrio top` shows"))
+    return lines
+
+
+def _draw_headline(survey: Survey, problems: Sequence[str]) -> Text:
+    masters = survey.masters
+    if survey.is_down:
+        state = ("Down", STYLES[Severity.BAD])
+    elif problems:
+        state = ("Degraded", STYLES[Severity.TRANSIENT])
+    else:
+        state = ("Healthy", STYLES[Severity.GOOD])
+    keys = sum(master.keys for master in masters if master.is_reachable)
+    facts = [
+        count(len(masters), "shard" if survey.is_cluster else "master"),
+        f"{keys:,} key{'' if keys == 1 else 's'}",
+        *sorted({node.version for node in survey.nodes if node.version}),
+    ]
+    return Text.assemble(state, f": {', '.join(facts)}")
+
+
+def _draw_shards(survey: Survey) -> list[Text]:
+    """Return a table of the masters. If there are too many, those with problems are preferred."""
+
+    def is_well(master: NodeStatus) -> bool:
+        nodes = [master, *survey.replicas_of(master.address)]
+        return all(node.level is Severity.GOOD for node in nodes)
+
+    shown = sorted(survey.masters, key=is_well)[:MAX_SHARDS]
+    rows = [[Text(name, "dim") for name in HEADER]]
+    rows += [_draw_shard(survey, master) for master in survey.masters if master in shown]
+    for number, column in enumerate(zip(*rows, strict=True)):
+        width = max(map(len, column))
+        for cell in column:
+            cell.align("right" if number in NUMBER_COLUMNS else "left", width)
+    lines = [Text(" " * GAP).join(row) for row in rows]
+    for line in lines:
+        line.rstrip()
+    if hidden := len(survey.masters) - len(shown):
+        lines.append(Text(f"and {hidden} more", "dim"))
+    return lines
+
+
+def _draw_shard(survey: Survey, master: NodeStatus) -> list[Text]:
+    replicas = survey.replicas_of(master.address)
+    working = sum(replica.level is Severity.GOOD for replica in replicas)
+    memory = format_bytes(master.memory)
+    if master.memory_limit:
+        memory += f" / {format_bytes(master.memory_limit)}"
+    figures = [f"{master.keys:,}", memory, f"{master.ops:,}"]
+    return [
+        Text(str(master.address)),
+        Text(f"{working} of {len(replicas)}"),
+        *(Text(figure if master.is_reachable else "") for figure in figures),
+        draw_state(master),
+    ]
+
+
+def _draw_count(servers: Sequence[NodeStatus]) -> Text:
+    up = sum(server.is_reachable for server in servers)
+    return Text(f"{up} of {len(servers)} up" if servers else "")
+
+
+def _describe_guarantee(masters: Sequence[NodeStatus]) -> str:
+    guarantees = {master.guarantee for master in masters} - {""}
+    if ASYNCHRONOUS in guarantees:
+        return "may lose acknowledged writes: replication is asynchronous"
+    if guarantees == {REPLICAS}:
+        return "lose no acknowledged write"
+    return "are not possible for every shard" if guarantees else ""

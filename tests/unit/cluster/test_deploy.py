@@ -1,0 +1,211 @@
+"""`sentrio deploy`: its plans, and the files that it writes. `tests/production/` runs them."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import stat
+import subprocess
+from collections import Counter
+from pathlib import Path
+from typing import Final
+
+import pytest
+import yaml
+from click.testing import CliRunner, Result
+from cryptography import x509
+from hypothesis import assume, given, settings
+from hypothesis import strategies as st
+
+from sentrio.cluster.operator.deploy.command import deploy
+from sentrio.cluster.operator.deploy.plan import MIB, DeploymentPlan, Host, add_hosts, lay_out
+from sentrio.cluster.operator.deploy.services import list_services
+from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.tool.layout import plan_layout
+from sentrio.cluster.operator.tool.placement import PlacedNode
+from sentrio.node.config import make_config
+from tests.conftest import require_program
+from tests.unit.cluster.tool.test_placement import apply_plan, list_domains
+
+HOSTS: Final = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
+
+
+def run(folder: Path, *words: str) -> Result:
+    return CliRunner().invoke(deploy, [*words, "--dir", str(folder)], catch_exceptions=False)
+
+
+def read_all(folder: Path) -> dict[str, bytes]:
+    return {str(p.relative_to(folder)): p.read_bytes() for p in folder.rglob("*") if p.is_file()}
+
+
+def draw_hosts(data: st.DataObject, first: int, count: int, zones: int) -> list[Host]:
+    return [
+        Host(
+            f"h{n}",
+            f"10.0.0.{n}",
+            64 << 30,
+            f"z{data.draw(st.integers(1, zones))}" if zones else "",
+        )
+        for n in range(first, first + count)
+    ]
+
+
+def draw_plan(data: st.DataObject, zones: int) -> DeploymentPlan:
+    hosts = draw_hosts(data, 1, data.draw(st.integers(3, 8)), zones)
+    replicas = data.draw(st.integers(1, 3))
+    assume(len({host.domain for host in hosts}) > replicas)
+    draft = DeploymentPlan(tuple(hosts), replicas, "password", "secret")
+    return lay_out(draft, data.draw(st.none() | st.integers(1, 12)))
+
+
+def create(plan: DeploymentPlan) -> list[PlacedNode]:
+    """Return the nodes in the roles that `sentrio cluster form` gives to a new cluster's."""
+    domains = {host.ip: host.domain for host in plan.hosts}
+    places = plan_layout({node: domains[node.host] for node in plan.nodes}, plan.replicas)
+    return [
+        PlacedNode(str(p.address), domains[p.address.host], str(p.master or ""), len(p.slots or ()))
+        for p in places
+    ]
+
+
+@settings(max_examples=300)
+@given(st.data(), st.integers(0, 5))
+def test_copies_never_share_a_host_or_a_zone(data: st.DataObject, zones: int) -> None:
+    plan = draw_plan(data, zones)
+    nodes = create(plan)
+    assert max(Counter((n.master or n.id, n.domain) for n in nodes).values()) == 1
+    added = draw_hosts(data, 100, data.draw(st.integers(1, 3)), zones)
+    try:
+        grown = add_hosts(plan, added, None)
+    except Refused as error:
+        assert "other zones" in str(error) or "too little" in str(error)  # noqa: PT017
+        return
+    assert grown.hosts[: len(plan.hosts)] == plan.hosts
+    for host in grown.hosts[len(plan.hosts) :]:
+        nodes += [PlacedNode(f"{host.ip}:{n}", host.domain) for n in range(host.nodes)]
+    domains = list_domains(apply_plan(nodes, grown.shards, plan.replicas))
+    assert [len(each) for each in domains] == [plan.replicas + 1] * grown.shards
+
+
+@given(st.data(), st.integers(0, 5))
+def test_limits_fit_the_host_and_sentinels_survive_a_domain(
+    data: st.DataObject, zones: int
+) -> None:
+    plan = draw_plan(data, zones)
+    for host in plan.hosts:
+        limits = [each.memory for each in list_services(plan, host) if each.config]
+        assert sum(limits) <= host.memory - 512 * MIB
+        assert not host.nodes or plan.maxmemory * 1.5 < host.node_memory
+    assert bool(plan.find_weak_zone()) == (len({host.domain for host in plan.hosts}) < 3)
+
+
+def test_the_files_of_a_host(tmp_path: Path) -> None:
+    folder = tmp_path / "out"
+    done = run(folder, *HOSTS, "--tls", "--tls-name", "db.example.com", "--memory", "16gb")
+    assert done.exit_code == 0, done.output
+    password = json.loads((folder / "deployment.json").read_text())["password"]
+    assert password not in done.output
+    assert [
+        path
+        for path in (folder, *folder.rglob("*.*"))
+        if path.is_file() and path.stat().st_mode & 0o77
+    ] == []
+    assert stat.S_IMODE(folder.stat().st_mode) == 0o700
+    files = read_all(folder / HOSTS[1])
+    assert (folder / "ca.key").read_bytes() not in files.values()
+    assert [name for name in files if password.encode() in files[name] and "systemd" in name] == []
+    certificate = x509.load_pem_x509_certificate(files["tls/tls.crt"])
+    names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    assert [str(name.value) for name in names] == [HOSTS[1], "db.example.com"]
+    config = make_config()
+    config.read_text(files["node-7001.conf"].replace(b"/var/lib/sentrio/node-7001", b"/"), "file")
+    assert config.boolean("sync-replication")
+    assert config.text("requirepass") == config.text("masterauth") == password
+    assert config.text("cluster-secret") not in ("", password)
+    assert os.access(folder / HOSTS[1] / "install", os.X_OK)
+
+
+def test_nothing_is_overwritten_unasked(tmp_path: Path) -> None:
+    assert run(tmp_path, *HOSTS, "--tls").exit_code == 0
+    first = read_all(tmp_path)
+    for words in (HOSTS, ("--add", HOSTS[0])):
+        assert run(tmp_path, *words).exit_code == 4
+    assert read_all(tmp_path) == first
+
+    assert run(tmp_path, "--add", "10.0.0.4").exit_code == 0
+    second = read_all(tmp_path)
+    assert {name for name in first if first[name] != second[name]} == {
+        "admin.env",
+        "deployment.json",
+    }
+    assert second["10.0.0.4/tls/ca.crt"] == first["ca.crt"]
+    assert "10.0.0.4/sentinel.conf" not in second
+
+    assert run(tmp_path, "--overwrite").exit_code == 0
+    third = read_all(tmp_path)
+    for name in ("deployment.json", "ca.key", "10.0.0.1/node-7000.conf"):
+        assert third[name] == second[name]
+    assert third["10.0.0.1/tls/tls.crt"] != first["10.0.0.1/tls/tls.crt"]
+
+    (tmp_path / "ca.key").unlink()
+    assert "Restore it from a copy" in run(tmp_path, "--add", "10.0.0.5").output
+    assert not (tmp_path / "10.0.0.5").exists()
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "text"),
+    [
+        ("", 2, "Name the hosts"),
+        ("10.0.0.1 10.0.0.2", 4, "at least 3 hosts"),
+        ("10.0.0.1 10.0.0.2 10.0.0.1", 4, "10.0.0.1 twice"),
+        ("10.0.0.1 10.0.0.2 root@10.0.0.3", 2, "Leave out ports and users"),
+        ("10.0.0.1 10.0.0.2 ../x", 2, "not an IP address or a host name"),
+        ("10.0.0.1 10.0.0.2 10.0.0.256", 2, "not an IP address or a host name"),
+        ("10.0.0.1 10.0.0.2 localhost", 4, "at which other hosts reach it"),
+        ("10.0.0.1=a 10.0.0.2=b 10.0.0.3", 4, "10.0.0.3 has none"),
+        ("10.0.0.1=a 10.0.0.2=a 10.0.0.3=a", 4, "need 2 zones, but there are only 1"),
+        ("10.0.0.1 10.0.0.2 10.0.0.3 --replicas 3", 4, "need 4 hosts"),
+        ("10.0.0.1 10.0.0.2 10.0.0.3 --memory 1gb", 4, "too little"),
+        ("10.0.0.1 10.0.0.2 10.0.0.3 --memory 16", 2, "not a size"),
+        ("10.0.0.1 10.0.0.2 10.0.0.3 --tls-name db", 2, "needs a deployment with --tls"),
+        ("--add 10.0.0.4", 4, "has no deployment.json"),
+    ],
+)
+def test_bad_requests_write_nothing(tmp_path: Path, words: str, code: int, text: str) -> None:
+    done = run(tmp_path / "out", *words.split())
+    assert (done.exit_code, text in done.output) == (code, True), done.output
+    assert not (tmp_path / "out").exists()
+
+
+def test_compose_runs_what_systemd_runs(tmp_path: Path) -> None:
+    for name, words in (("units", ()), ("compose", ("--compose",))):
+        assert run(tmp_path / name, *HOSTS, "--tls", *words).exit_code == 0
+        subprocess.run(["sh", "-n", tmp_path / name / HOSTS[0] / "install"], check=True)
+    services = yaml.safe_load((tmp_path / "compose" / HOSTS[0] / "compose.yml").read_text())[
+        "services"
+    ]
+    assert list(services) == ["sentinel", "node-7000", "node-7001", "router", "form"]
+    for name, service in services.items():
+        unit = (tmp_path / "units" / HOSTS[0] / f"systemd/sentrio-{name}.service").read_text()
+        command = shlex.join(service["command"])
+        assert f"\nExecStart=/opt/sentrio/current/bin/{command}" in unit
+        assert f"\nMemoryMax={service['mem_limit'].upper()}\n" in unit
+        mounted = [volume.split(":")[1] for volume in service["volumes"]]
+        for path in (word for word in service["command"] if word.startswith("/")):
+            assert path.startswith(tuple(mounted))
+
+
+def test_systemd_accepts_the_units(tmp_path: Path) -> None:
+    require_program("systemd-analyze")
+    run(tmp_path, *HOSTS)
+    units = sorted((tmp_path / HOSTS[0] / "systemd").iterdir())
+    for path in units:
+        path.write_text(path.read_text().replace("/opt/sentrio/current/bin/sentrio", "/bin/true"))
+        path.chmod(0o644)
+    done = subprocess.run(
+        ["systemd-analyze", "verify", *units], capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stderr
+    # The output may also contain messages about other units of the machine.
+    assert "sentrio" not in done.stderr, done.stderr

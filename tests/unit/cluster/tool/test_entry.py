@@ -1,0 +1,77 @@
+"""Where a command begins: its argument, SENTRIO_URL, or the cluster of `sentrio up`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import click
+import pytest
+
+from sentrio.cluster.operator.cli.entry import choose_entries
+from sentrio.cluster.operator.tool.commands import cluster
+from sentrio.cluster.router.directives import read_seeds
+from sentrio.node.client.address import Address
+from sentrio.node.config import make_config
+
+
+def parse(line: str) -> dict[str, Any]:
+    name, *words = line.split()
+    return cluster.commands[name].make_context(name, words).params
+
+
+@pytest.mark.parametrize(
+    ("line", "entry", "other"),
+    [
+        ("check", None, {}),
+        ("check --strict 7000", Address("", 7000), {"strict": True}),
+        ("del-node 7001 --yes", None, {"node": "7001", "yes": True}),
+        ("del-node 7000 7001", Address("", 7000), {"node": "7001"}),
+        ("add-node 7006", None, {"new": Address("", 7006)}),
+        ("failover 3c3a0c74", None, {"replica": "3c3a0c74"}),
+        ("backup folder", None, {"folder": Path("folder")}),
+        ("call --only-masters GET a:1", None, {"words": ("GET", "a:1")}),
+        ("call redis://db PING", Address("db", 6379), {"words": ("PING",)}),
+    ],
+)
+def test_entry_is_optional(line: str, entry: Address | None, other: dict[str, Any]) -> None:
+    assert parse(line).items() >= {"entry": entry, **other}.items()
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "call db:70000 FLUSHALL",
+        "call 10.0.0.1 FLUSHALL",
+        "call http://db FLUSHALL",
+        "call db.example.com FLUSHALL",
+        "check db",
+        "del-node",
+    ],
+)
+def test_a_mistyped_entry_does_not_select_the_local_cluster(line: str) -> None:
+    with pytest.raises(click.UsageError):
+        parse(line)
+
+
+def test_the_variable_lends_its_login_only_to_its_own_hosts(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setenv("SENTRIO_URL", "rediss://ada:secret@a?ssl_ca_certs=ca.crt rediss://b")
+    for entry, entries, expected in (
+        (None, ["a:6379", "b:6379"], ("ada", "secret", True, "ca.crt")),
+        (Address("a", 7001), ["a:7001"], ("ada", "secret", True, "ca.crt")),
+        (Address("c", 7001), ["c:7001"], ("", "", False, "")),
+    ):
+        options = parse("check")
+        assert list(map(str, choose_entries(entry, options, None))) == entries
+        assert tuple(options[name] for name in ("user", "password", "tls", "cacert")) == expected
+
+
+def test_a_router_takes_its_login_from_a_url() -> None:
+    config = make_config()
+    config.read_options([b"--cluster", b"rediss://ada:secret@a?ssl_ca_certs=ca.crt,b:7000"])
+    assert read_seeds(config) == [("a", 6379), ("b", 7000)]
+    names = ("cluster", "masteruser", "masterauth", "tls-ca-cert-file")
+    assert list(map(config.text, names)) == ["a:6379,b:7000", "ada", "secret", "ca.crt"]
+    assert config.boolean("tls-cluster")

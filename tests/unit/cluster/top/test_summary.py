@@ -1,0 +1,34 @@
+"""The screen of `sentrio status`."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from sentrio.cluster.operator.top.summary import format_summary, list_problems
+from sentrio.cluster.operator.top.survey import NodeStatus, ServerRole, Severity, Survey
+from tests.unit.cluster.top.surveys import at, change, make_cluster, slots
+
+
+def test_a_replica_that_is_not_in_sync_yet_is_a_problem() -> None:
+    assert list_problems(make_cluster()) == []
+    survey = change(make_cluster(), 7003, is_eligible=True)
+    assert list_problems(survey) == ["replica 127.0.0.1:7003: not in sync"]
+    assert not survey.is_down
+    assert list_problems(change(survey, 7003, is_in_sync=True)) == []
+
+
+def test_a_master_that_refuses_writes_is_an_outage() -> None:
+    assert change(make_cluster(), 7000, state="read-only", level=Severity.BAD).is_down
+
+
+def test_many_shards_fit_on_a_screen_with_the_faulty_ones() -> None:
+    nodes = [
+        NodeStatus(at(7000 + n), ServerRole.MASTER, slots=slots(256 * n, 256)) for n in range(64)
+    ]
+    nodes[57:] = [replace(n, state="down", level=Severity.BAD, silent=1) for n in nodes[57:]]
+    lines = [line.plain for line in format_summary(Survey(tuple(nodes), is_cluster=True), 80)]
+    assert len(lines) <= 24
+    assert max(map(len, lines)) <= 80
+    assert lines[0].startswith("Down: 64 shards")
+    assert sum(line.endswith("down") and line.startswith("127") for line in lines) == 7
+    assert "- 1792 slots without a master" in lines
