@@ -28,6 +28,7 @@ MODULES: Final = PUBLISHED | {
     "idle": "bench.idle",
     "introspection": "bench.introspection",
     "replication": "bench.replication",
+    "restore": "bench.restore",
     "scripts": "bench.scripts",
     "stalls": "bench.stalls",
     "tls": "bench.tls",
