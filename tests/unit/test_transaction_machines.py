@@ -108,6 +108,16 @@ def test_a_decision_pins_its_slot_until_no_shard_is_prepared(world: CrossSlotWor
     assert not shard.participant.is_using(1)
 
 
+def test_a_resolved_decision_in_a_snapshot_does_not_pin_its_slot(world: CrossSlotWorld) -> None:
+    participant = world.owners[0].participant
+    send(world.owners[0], m.TRY, m.COMMIT, [0, 1])
+    participant.learn(1, b"t", m.IS_COMMITTED, 0)
+    snapshot = participant.dump()  # before the next tick has forgotten the decision
+    participant.clear()
+    participant.replay(snapshot, 0)
+    assert not participant.is_using(1)
+
+
 def test_a_prepared_shard_that_gets_the_deciders_slot_does_not_decide(
     world: CrossSlotWorld,
 ) -> None:

@@ -115,7 +115,9 @@ class CommitOutcome:
         self.held = held
         self.replies = replies
         self.since = since
-        self.is_obsolete = False  # it will be forgotten as soon as that can be logged
+        # It will be forgotten as soon as that can be logged. A snapshot may have a decision of
+        # which only the decider's own slot is left.
+        self.is_obsolete = len(slots) == 1
 
     @property
     def size(self) -> int:
