@@ -107,8 +107,13 @@ def require_program(name: str) -> str:
     return shutil.which(name) or _lack(name)
 
 
-def _lack(program: str) -> NoReturn:
-    is_fetched = program.startswith("redis-")
+def require_fetched(path: Path) -> Path:
+    """Like :func:`require_program`, for one that is only ever taken from conda-forge."""
+    return path if path.exists() else _lack(path.name, is_fetched=True)
+
+
+def _lack(program: str, *, is_fetched: bool = False) -> NoReturn:
+    is_fetched = is_fetched or program.startswith("redis-")
     reason = f"needs {program}{', which `./run test --all` fetches' if is_fetched else ''}"
     if os.environ.get("CI") == "true":
         pytest.fail(reason)

@@ -11,9 +11,10 @@ import re
 import shutil
 import subprocess
 import sys
+from collections.abc import Iterable
 from functools import cache
 from pathlib import Path
-from typing import Final
+from typing import Final, NoReturn
 
 FOLDER: Final = Path(sys.prefix, "oracles")
 REDIS_7: Final = "redis-server=7.0"
@@ -72,15 +73,16 @@ async def fetch(package: str) -> None:
         raise
 
 
-def main() -> None:
-    """Fetch what is missing. Tests that need a server which cannot be fetched skip themselves."""
-    for package in list_missing():
+def fetch_and_exit(packages: Iterable[str]) -> NoReturn:
+    """Fetch packages. Tests that need one which cannot be fetched skip themselves."""
+    for package in packages:
         print(f"Fetching {package} from conda-forge", file=sys.stderr)
         try:
             asyncio.run(fetch(package))
         except Exception as error:  # rattler's errors have no common base class
             print(f"Going on without {package}: {error}", file=sys.stderr)
+    os._exit(0)  # after a download, the interpreter's own shutdown sometimes crashes
 
 
 if __name__ == "__main__":
-    main()
+    fetch_and_exit(list_missing())

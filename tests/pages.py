@@ -28,6 +28,7 @@ from tests.installation import ROOT
 PAGES: Final = [ROOT / "README.md", *sorted(ROOT.glob("docs/**/*.md"))]
 PRODUCTION_GUIDE: Final = ROOT / "docs/how-to/production.md"
 """Its commands need several hosts, so `tests/production/` runs them."""
+KUBERNETES_GUIDE: Final = ROOT / "docs" / "how-to" / "kubernetes.md"
 PRELUDE: Final = Path(__file__).with_name("sandbox.sh")
 APART: Final = ("unshare", "--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child")
 LIMIT: Final = 120.0

@@ -178,20 +178,6 @@ docker-compose() {
     esac
 }
 
-# Plays the manifests: the first pod is a node of a cluster of Redis servers.
-kubectl() {
-    case $1 in
-        apply)
-            test -f "$3/kustomization.yml" || return
-            end_servers
-            name_hosts 10.3.0.1 sentrio-0.sentrio
-            start_cluster 3 10.3.0.{1,2,3}:6379
-            ;;
-        exec) "${@:4}" ;;
-        *) return 2 ;;
-    esac
-}
-
 pytest() {
     return 0
 }

@@ -8,9 +8,8 @@
 - If a cluster was restarted with other addresses, its nodes are told the new ones.
 
 `form.py rejoin HOST:PORT` does only the last of these, for one node. Nodes save the addresses of
-the others in nodes.conf. If all addresses change at once (`docker-compose down` and `up`, or a
-restart of a Kubernetes cluster), no node finds another one. CLUSTER MEET with the current address
-of a known node repairs that.
+the others in nodes.conf. If all addresses change at once (`docker-compose down` and `up`), no
+node finds another one. CLUSTER MEET with the current address of a known node repairs that.
 """
 
 from __future__ import annotations

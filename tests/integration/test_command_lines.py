@@ -10,6 +10,7 @@ import pytest
 
 from tests.conftest import require_program
 from tests.pages import (
+    KUBERNETES_GUIDE,
     PAGES,
     PRELUDE,
     PRODUCTION_GUIDE,
@@ -24,10 +25,9 @@ from tests.suites import long
 
 # `create` makes the cluster that the other examples of `sentrio cluster` use.
 EXAMPLES: Final = sorted(list_examples(), key=lambda line: line.page == "sentrio cluster --help")
-LINES: Final = [
-    *(line for page in PAGES if page != PRODUCTION_GUIDE for line in list_command_lines(page)),
-    *EXAMPLES,
-]
+# The guides to production and to Kubernetes have tests of their own.
+SANDBOXED: Final = [page for page in PAGES if page not in (PRODUCTION_GUIDE, KUBERNETES_GUIDE)]
+LINES: Final = [*(line for page in SANDBOXED for line in list_command_lines(page)), *EXAMPLES]
 
 # Pages that share a sandbox, in this order. Each other page has its own.
 TOGETHER: Final = (
@@ -137,7 +137,6 @@ CHANGES: Final = {
 # Programs that sandbox.sh replaces by functions, and why.
 STAND_INS: Final = {
     "docker-compose": "It needs a Docker engine. test_compose.py runs it where there is one.",
-    "kubectl": "It needs a Kubernetes cluster. test_manifests.py checks the manifests.",
     "pytest": ".ci/run runs it.",
 }
 

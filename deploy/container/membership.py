@@ -1,0 +1,175 @@
+"""Decides what makes the pods of the Helm chart one cluster. No I/O: shards.py runs the steps.
+
+A pod's host name says which shard it belongs to. Everything else comes from the pods' replies to
+CLUSTER NODES, so there is no state to lose, and any step can be repeated.
+
+No step moves a slot, promotes a replica, forgets a node that has slots, or takes a replica away
+from a master that does not answer. Where only such a step would help, the plan has a warning.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from functools import reduce
+from itertools import combinations
+from operator import or_
+from typing import NamedTuple
+
+from sentrio.cluster.operator.tool.layout import split_slots
+from sentrio.node.client.topology import NodeLine, View
+
+Views = Mapping[str, View]
+"""The views of the pods that answer, by host name."""
+
+
+class Layout(NamedTuple):
+    """The pods that should exist. ``pattern`` is their host name, with `{shard}` and `{pod}`."""
+
+    pattern: str
+    shards: int
+    replicas: int
+
+    def list_shard(self, shard: int) -> list[str]:
+        """Return the host names of a shard's pods."""
+        return [self.pattern.format(shard=shard, pod=pod) for pod in range(self.replicas + 1)]
+
+    def list_hosts(self) -> list[str]:
+        """Return the host names of all pods."""
+        return [host for shard in range(self.shards) for host in self.list_shard(shard)]
+
+    def find_shard(self, host: str) -> int | None:
+        """Return the shard in the name of a pod, whether or not it should exist, or None."""
+        expression = re.escape(self.pattern.format(shard="SHARD", pod="POD"))
+        found = re.fullmatch(expression.replace("SHARD", r"(\d+)").replace("POD", r"\d+"), host)
+        return int(found[1]) if found else None
+
+
+class Step(NamedTuple):
+    """A subcommand of CLUSTER for a pod, and what it is for."""
+
+    host: str
+    words: tuple[str | int, ...]
+    purpose: str
+
+
+class Plan(NamedTuple):
+    """What to do now, and what stands in the way of the rest."""
+
+    steps: list[Step]
+    warnings: list[str]
+
+
+def make_plan(layout: Layout, views: Views) -> Plan:
+    """Return the next steps. The cluster is complete when there are neither steps nor warnings."""
+    silent = [host for host in layout.list_hosts() if host not in views]
+    warnings = [f"waiting for {host}" for host in silent]
+    if conflicts := list(_find_conflicts(views)):
+        return Plan([], conflicts)
+    # A pod that is silent may be the only one to know that the cluster exists.
+    if not silent and (steps := list(_assign_slots(layout, views))):
+        return Plan(steps, [])
+    if not list_owners(views):
+        return Plan([], warnings)
+    steps = [*_introduce(views), *_forget(views, silent)]
+    for shard in range(layout.shards):
+        steps += _replicate(layout.list_shard(shard), views)
+    return Plan(steps, [*warnings, *_find_lost_owners(views)])
+
+
+def list_owners(views: Views) -> list[NodeLine]:
+    """Return the lines of all views that show a node with slots."""
+    return [line for view in views.values() for line in view.lines.values() if line.slots]
+
+
+def _find_conflicts(views: Views) -> Iterator[str]:
+    """Find pods that hold the same slots and do not know each other. A meeting would lose data."""
+
+    def held(view: View) -> int:
+        return view.lines.get(view.own.master, view.own).slots
+
+    for (host, view), (other_host, other) in combinations(views.items(), 2):
+        are_related = view.lines.keys() & other.lines.keys()
+        if held(view) & held(other) and not are_related:
+            yield (
+                f"{host} and {other_host} belong to different clusters. Delete the volume that is "
+                "left from another installation, and its pod."
+            )
+
+
+def _assign_slots(layout: Layout, views: Views) -> Iterator[Step]:
+    """Give each shard its share of a new cluster, or of one whose formation was interrupted."""
+    assigned = reduce(or_, (line.slots for line in list_owners(views)), 0)
+    missing = []
+    for shard, share in enumerate(split_slots(layout.shards)):
+        host = layout.list_shard(shard)[0]
+        bits = (1 << share.stop) - (1 << share.start)
+        if not assigned & bits:
+            missing.append((shard, host, share))
+        elif views[host].own.slots != bits:
+            return
+    for shard, host, share in missing:
+        if views[host].own.epoch == 0 and len(views[host].lines) == 1:
+            yield Step(host, ("SET-CONFIG-EPOCH", shard + 1), "give it an epoch of its own")
+        yield Step(host, ("ADDSLOTSRANGE", share[0], share[-1]), "give it its first slots")
+
+
+def _introduce(views: Views) -> Iterator[Step]:
+    """Let pods meet that do not know each other, or each other's current addresses."""
+
+    def knows(view: View, other: View) -> bool:
+        line = view.lines.get(other.own.id)
+        return line is not None and line.has_address and line.address == other.own.address
+
+    for (host, view), (other_host, other) in combinations(views.items(), 2):
+        if not (knows(view, other) and knows(other, view)):
+            words = ("MEET", other.own.host, other.own.port, other.own.bus_port)
+            yield Step(host, words, f"introduce {other_host}")
+
+
+def _forget(views: Views, silent: list[str]) -> Iterator[Step]:
+    """Remove the former identities of pods that have lost their volumes, and pods that are gone."""
+    kept = {view.own.id for view in views.values()} | {line.id for line in list_owners(views)}
+    kept |= {view.own.master for view in views.values()}
+    for host, view in views.items():
+        for line in view.members().values():
+            may_return = line.hostname in silent if line.hostname else bool(silent)
+            is_down = line.is_failing or not line.has_address
+            if is_down and not may_return and line.id not in kept:
+                yield Step(host, ("FORGET", line.id), f"remove the former {line.hostname}")
+
+
+def _replicate(hosts: list[str], views: Views) -> Iterator[Step]:
+    """Make the pods of a shard replicas of its master."""
+    pods = {host: views[host].own for host in hosts if host in views}
+    answering = {view.own.id for view in views.values()}
+    if any(pod.master and pod.master not in answering for pod in pods.values()):
+        return  # a failover is due, and this replica may have the last copy
+    masters = [pod for pod in pods.values() if pod.slots]
+    if not masters and len(pods) == len(hosts):
+        followed = {pod.master for pod in pods.values()}
+        empty = [pod for pod in pods.values() if pod.is_master]
+        masters = sorted(empty, key=lambda pod: pod.id not in followed)[:1]
+        if not masters and not followed & {pod.id for pod in pods.values()}:
+            yield Step(hosts[0], ("RESET", "SOFT"), "take it back from another shard")
+    if len(masters) != 1:
+        return
+    own_ids = {pod.id for pod in pods.values()}
+    for host, pod in pods.items():
+        is_in_place = pod is masters[0] or pod.master in own_ids
+        if not is_in_place and masters[0].id in views[host].members():
+            yield Step(host, ("REPLICATE", masters[0].id), f"follow {masters[0].hostname}")
+
+
+def _find_lost_owners(views: Views) -> list[str]:
+    answering = {view.own.id for view in views.values()}
+    lost = {
+        line.hostname or line.id
+        for line in list_owners(views)
+        if line.is_failing and line.id not in answering
+    }
+    return [
+        f"the master that ran as {name} is down, and has not been replaced yet. If that lasts, "
+        "`sentrio cluster check` names the remedy."
+        for name in sorted(lost)
+    ]

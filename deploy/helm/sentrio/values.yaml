@@ -1,0 +1,115 @@
+# docs/how-to/kubernetes.md explains how to install, scale and upgrade the cluster.
+
+image:
+  # Build it from deploy/Dockerfile, and push it to your registry.
+  repository: sentrio
+  # Empty: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets.
+  pullSecrets: []
+
+# The number of masters. `helm upgrade` moves slots to new shards, and away from those that go.
+shards: 3
+# The replicas of each master. No two pods of a shard share a Kubernetes node.
+replicas: 1
+# Even out the slots after each upgrade. Turn this off if you place slots yourself.
+rebalance: true
+
+auth:
+  # A Secret with the key `password`, and optionally `cluster-secret`. Empty: the chart generates
+  # both once, and keeps them on upgrades.
+  existingSecret: ""
+
+nodes:
+  # Directives, as in docs/reference/configuration.md.
+  config:
+    maxmemory: 1gb
+    maxmemory-policy: noeviction
+    appendfsync: everysec
+    cluster-databases: 16
+    cluster-node-timeout: 5000
+  resources:
+    requests: {cpu: 500m, memory: 2Gi}
+    # While a snapshot is written, each page that clients change needs memory twice.
+    limits: {memory: 3Gi}
+  storage:
+    size: 8Gi
+    # Empty: the default class.
+    className: ""
+  # Time for a restarted pod to join its in-sync set, before the next one of its shard stops.
+  minReadySeconds: 10
+  # Time to hand over to a replica, and to sync the append-only file.
+  terminationGracePeriodSeconds: 120
+
+sentinels:
+  # 3 or 5, each on a Kubernetes node of its own. Choose before you install.
+  count: 3
+  # How long a master may be silent before it is replaced. Choose before you install.
+  downAfterMilliseconds: 2000
+  resources:
+    requests: {cpu: 50m, memory: 128Mi}
+    limits: {memory: 192Mi}
+  storage:
+    size: 64Mi
+    className: ""
+
+routers:
+  # 0 makes every node a router as well. That saves a hop, but clients lose their connections when
+  # their node fails.
+  count: 2
+  # Directives.
+  config: {}
+  resources:
+    requests: {cpu: 500m, memory: 256Mi}
+    limits: {memory: 512Mi}
+  service:
+    type: ClusterIP
+    annotations: {}
+
+# The pod that forms the cluster and repairs its membership, and the jobs that move slots.
+manager:
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+    limits: {memory: 256Mi}
+
+tls:
+  # All servers speak only TLS. Choose before you install.
+  enabled: false
+  # A Secret with tls.crt, tls.key and ca.crt. Empty: cert-manager issues the certificate.
+  existingSecret: ""
+  # cert-manager's issuer, as {name, kind}. Empty: an authority for this release alone.
+  issuerRef: {}
+  # Further names in that certificate, such as a load balancer's.
+  dnsNames: []
+
+# Cluster clients outside of Kubernetes. Other clients only need `routers.service.type`.
+outside:
+  # Give each pod a port on its Kubernetes node: firstPort + 10 * shard + pod.
+  enabled: false
+  firstPort: 30100
+  # Clients in these networks are redirected to the pods' own addresses.
+  podNetworks: [10.0.0.0/8]
+  # The NetworkPolicy admits clients from these.
+  clientNetworks: [0.0.0.0/0]
+
+networkPolicy:
+  enabled: true
+  # Who may connect to routers, nodes and sentinels. By default, all pods of the namespace.
+  clients:
+    - podSelector: {}
+  # Who may read the metrics. By default, all pods.
+  monitoring:
+    - namespaceSelector: {}
+
+serviceMonitor:
+  # Needs the Prometheus Operator. Without it, the pods have the prometheus.io annotations.
+  enabled: false
+  interval: 15s
+  labels: {}
+
+# For all pods.
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podAnnotations: {}

@@ -1,0 +1,191 @@
+"""The Helm chart: what it renders, and what a real Kubernetes control plane makes of that."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections import Counter
+from collections.abc import Iterator
+from typing import Any, Final
+
+import pytest
+import yaml
+
+from sentrio.node.config import Config, make_config
+from sentrio.node.system.version import SENTRIO_VERSION
+from sentrio.testing import wait_until
+from tests.containers import record
+from tests.installation import ROOT
+from tests.kubernetes.control_plane import ControlPlane, Object, run_program
+
+CHART: Final = ROOT / "deploy" / "helm" / "sentrio"
+EVERYTHING: Final = {
+    "shards": 4,
+    "replicas": 2,
+    "image": {"pullSecrets": ["registry"]},
+    "nodes": {"storage": {"className": "fast"}},
+    "sentinels": {"count": 5},
+    "routers": {"count": 0, "service": {"type": "LoadBalancer", "annotations": {"a": "b"}}},
+    "tls": {"enabled": True},
+    "outside": {"enabled": True},
+    "serviceMonitor": {"enabled": True, "labels": {"release": "prometheus"}},
+    "nodeSelector": {"disk": "ssd"},
+    "tolerations": [{"key": "database", "operator": "Exists"}],
+    "priorityClassName": "system-cluster-critical",
+    "podAnnotations": {"team": "shop"},
+}
+CUSTOM_KINDS: Final = ("Issuer", "Certificate", "ServiceMonitor")
+
+
+def render(**values: Any) -> dict[str, Object]:
+    """Return the objects of the release `shop`, by `Kind/name`."""
+    text = run_program("helm", "template", "shop", CHART, "--values=-", given=json.dumps(values))
+    items = [item for item in yaml.safe_load_all(text) if item]
+    objects = {f"{item['kind']}/{item['metadata']['name']}": item for item in items}
+    assert len(objects) == len(items)
+    return objects
+
+
+def read_config(workload: Object, **variables: str) -> Config:
+    """Return the configuration with which a workload's container starts its server."""
+    (container,) = workload["spec"]["template"]["spec"]["containers"]
+    given = {each["name"]: each["value"] for each in container["env"] if "value" in each}
+    given |= {"NODE_NAME": "pod", "PASSWORD": "secret", **variables}
+    arguments, text = record(container["args"], given)
+    config = make_config()
+    config.read_text(text.encode(), "the file and standard input")
+    config.read_options([os.fsencode(word) for word in arguments[2:-1]])
+    config.check()
+    return config
+
+
+def test_the_chart_has_the_version_of_the_program() -> None:
+    chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
+    assert chart["version"] == chart["appVersion"] == SENTRIO_VERSION
+    run_program("helm", "lint", "--strict", CHART)
+
+
+def test_directives_reach_the_servers() -> None:
+    directives = {"maxclients": 2_000_000, "lazyfree-lazy-expire": True, "save": "900 1"}
+    objects = render(nodes={"config": directives}, routers={"config": {"timeout": 60}})
+    config = read_config(objects["StatefulSet/shop-sentrio-shard-2"])
+    assert config.integer("maxclients") == 2_000_000
+    assert config.boolean("lazyfree-lazy-expire")
+    assert config.formatted("save") == b"900 1"
+    assert config.text("cluster-secret") == "secret"  # for a Secret with a password alone
+    assert list(config.values("sync-sentinels")) == [
+        f"shop-sentrio-sentinel-{number}.shop-sentrio-sentinel.default.svc:26379"
+        for number in range(3)
+    ]
+    assert read_config(objects["Deployment/shop-sentrio-router"]).integer("timeout") == 60
+
+
+@pytest.mark.parametrize(
+    ("values", "complaint"),
+    [
+        ({"shards": 0}, "shards"),
+        ({"shard": 4}, "shard"),
+        ({"sentinels": {"count": 2}}, "count"),
+        ({"nodes": {"config": {"requirepass": "x"}}}, "sets the directive requirepass itself"),
+    ],
+)
+def test_wrong_values_are_refused(values: Object, complaint: str) -> None:
+    with pytest.raises(RuntimeError, match=f"(?s)Error: .*{complaint}"):
+        render(**values)
+
+
+def test_scaling_restarts_only_the_manager() -> None:
+    before, after = render(), render(shards=5, replicas=2)
+    changed = [
+        name
+        for name, item in before.items()
+        if item["kind"] in ("StatefulSet", "Deployment")
+        and item["spec"]["template"] != after[name]["spec"]["template"]
+    ]
+    assert changed == ["Deployment/shop-sentrio-manager"]
+
+
+def test_each_pod_has_a_port_for_clients_outside() -> None:
+    objects = render(outside={"enabled": True})
+    for shard, number in ((0, 0), (2, 1)):
+        pod = f"shop-sentrio-shard-{shard}-{number}"
+        service = objects[f"Service/shop-sentrio-outside-{shard}-{number}"]["spec"]
+        assert service["selector"] == {"statefulset.kubernetes.io/pod-name": pod}
+        workload = objects[f"StatefulSet/shop-sentrio-shard-{shard}"]
+        config = read_config(workload, OUTSIDE_ADDRESS="203.0.113.5", HOSTNAME=pod)
+        announced = f" {config.formatted('cluster-announce-for').decode()} "
+        assert f" 0.0.0.0/0 203.0.113.5 {service['ports'][0]['nodePort']} " in announced
+        assert " 10.0.0.0/8 * * " in announced
+
+
+def test_only_the_release_reaches_the_bus() -> None:
+    nobody: Object = {"networkPolicy": {"clients": [], "monitoring": []}}
+    for values in (EVERYTHING, nobody):
+        own, *others = render(**values)["NetworkPolicy/shop-sentrio"]["spec"]["ingress"]
+        (source,) = own["from"]
+        assert source["podSelector"]["matchLabels"]["app.kubernetes.io/instance"] == "shop"
+        for rule in others:
+            assert rule["from"]
+            assert rule["ports"]
+            assert {"port": 16379} not in rule["ports"]
+
+
+def test_custom_resources_refer_to_what_exists() -> None:
+    objects = render(**EVERYTHING)
+    for name in ("shop-sentrio", "shop-sentrio-authority"):
+        assert f"Issuer/{objects[f'Certificate/{name}']['spec']['issuerRef']['name']}" in objects
+    authority = objects["Certificate/shop-sentrio-authority"]["spec"]["secretName"]
+    assert objects["Issuer/shop-sentrio"]["spec"]["ca"]["secretName"] == authority
+    volumes = objects["StatefulSet/shop-sentrio-shard-0"]["spec"]["template"]["spec"]["volumes"]
+    issued = objects["Certificate/shop-sentrio"]["spec"]["secretName"]
+    assert volumes[-1]["secret"]["secretName"] == issued
+    monitor, service = (
+        objects["ServiceMonitor/shop-sentrio"],
+        objects["Service/shop-sentrio-metrics"],
+    )
+    wanted = monitor["spec"]["selector"]["matchLabels"]
+    assert wanted.items() <= service["metadata"]["labels"].items()
+    assert monitor["spec"]["endpoints"][0]["port"] == service["spec"]["ports"][0]["name"]
+    own_secrets = render(tls={"enabled": True, "existingSecret": "a"}, auth={"existingSecret": "b"})
+    assert not [item for item in own_secrets.values() if item["kind"] in (*CUSTOM_KINDS, "Secret")]
+
+
+@pytest.fixture(scope="module")
+def plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
+    with ControlPlane(tmp_path_factory.mktemp("kubernetes")) as started:
+        yield started
+
+
+@pytest.mark.parametrize("values", [{}, EVERYTHING], ids=["defaults", "everything"])
+def test_the_api_server_accepts_every_field(plane: ControlPlane, values: Object) -> None:
+    """Warnings count, such as that of a template whose pods the namespace would refuse."""
+    items = [item for item in render(**values).values() if item["kind"] not in CUSTOM_KINDS]
+    options = ("--dry-run=server", "--validate=strict", "--warnings-as-errors")
+    plane.run("kubectl", "create", *options, "--filename=-", given=yaml.safe_dump_all(items))
+
+
+def test_placement_and_the_secret(plane: ControlPlane) -> None:
+    """There are three Kubernetes nodes, so the fourth pod of a shard has nowhere to go."""
+    plane.run("helm", "install", "sentrio", CHART, "--set=shards=2")
+    secret = plane.list("secrets")["sentrio"]["data"]
+    assert secret["password"] != secret["cluster-secret"]
+    plane.run("helm", "upgrade", "sentrio", CHART, "--set=shards=2,replicas=3", "--no-hooks")
+    assert plane.list("secrets")["sentrio"]["data"] == secret
+
+    def list_places() -> list[tuple[str, str]]:
+        """Return the StatefulSet and the Kubernetes node of each pod that has been considered."""
+        places = []
+        for name, pod in plane.list("pods").items():
+            is_refused = "anti-affinity" in json.dumps(pod["status"])
+            if "hostname" in pod["spec"] and (is_refused or "nodeName" in pod["spec"]):
+                places.append((name.rpartition("-")[0], pod["spec"].get("nodeName", "")))
+        return places
+
+    def are_considered() -> bool:
+        plane.provision_volumes()
+        return len(list_places()) == 2 * 4 + 3
+
+    wait_until(are_considered, "the scheduler", 120)
+    places = list_places()
+    assert len(set(places)) == len(places)
+    assert Counter(machine for _, machine in places)[""] == 2

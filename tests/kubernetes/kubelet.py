@@ -1,0 +1,260 @@
+"""Runs the pods that the scheduler has placed, as processes in network namespaces.
+
+It stands in for the kubelet, the container runtime and the cluster's DNS. A pod runs the image's
+entry point with the arguments, variables, volumes and probes of its spec, and gets another address
+than it had before, often one that another pod has had. Resource limits, security contexts, network
+policies and the virtual addresses of Services are not applied.
+"""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import http.client
+import os
+import random
+import re
+import signal
+import subprocess
+import threading
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any, Final, Self
+
+from sentrio.testing import scale_timeout
+from tests.containers import CONTAINER, Programs
+from tests.hosts import Host, Network
+from tests.kubernetes.control_plane import NAMESPACE, ControlPlane, Object
+
+ADDRESS_COUNT: Final = 20
+POLL_SECONDS: Final = 0.5
+ENDPOINT_SLICES: Final = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"
+# The file of host names is overwritten in one write of this size, so that it is never incomplete.
+HOSTS_FILE_BYTES: Final = 16384
+
+
+class Kubelet:
+    """Runs all pods of a control plane until it is closed. ``client`` is a host beside them."""
+
+    def __init__(self, plane: ControlPlane) -> None:
+        self.plane = plane
+        self.programs = Programs()
+        self.hosts_file = plane.folder / "hosts"
+        self.hosts_file.touch()
+        self.pods: dict[str, Pod] = {}  # the latest one of each name
+        self._all: dict[str, Pod] = {}  # by UID
+        self._network = Network(ADDRESS_COUNT + 1)
+        self.client, *self.free_hosts = self._network.hosts
+        self._draw = random.Random(1)
+        self._closing = threading.Event()
+        self._thread = threading.Thread(target=self._run)
+
+    def __enter__(self) -> Self:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._closing.set()
+        self._thread.join()
+        for pod in self._all.values():
+            pod.kill()
+            pod.deleted.set()
+        for pod in self._all.values():
+            pod.join()
+        self._network.close()
+
+    def _run(self) -> None:
+        while not self._closing.wait(POLL_SECONDS):
+            self.plane.provision_volumes()
+            self._publish_names()
+            listed = {each["metadata"]["uid"]: each for each in self.plane.list("pods").values()}
+            for uid, pod in self._all.items():
+                if uid not in listed or "deletionTimestamp" in listed[uid]["metadata"]:
+                    pod.deleted.set()
+            for uid, manifest in listed.items():
+                if uid not in self._all and "nodeName" in manifest["spec"]:
+                    self._admit(manifest)
+
+    def _admit(self, manifest: Object) -> None:
+        name = manifest["metadata"]["name"]
+        former = self.pods.get(name)
+        host = self._draw.choice([h for h in self.free_hosts if not former or h is not former.host])
+        self.free_hosts.remove(host)
+        pod = self.pods[name] = self._all[manifest["metadata"]["uid"]] = Pod(self, manifest, host)
+        pod.start()
+
+    def _publish_names(self) -> None:
+        """Make the names of Services and their pods resolve to the endpoints that are ready."""
+        lines = ["127.0.0.1 localhost"]
+        for part in self.plane.request("GET", ENDPOINT_SLICES)["items"]:
+            service = f"{part['metadata']['labels']['kubernetes.io/service-name']}.default.svc"
+            for endpoint in part.get("endpoints") or ():
+                if endpoint["conditions"].get("ready"):
+                    lines.append(f"{endpoint['addresses'][0]} {service}")
+                    if "hostname" in endpoint:
+                        lines.append(f"{endpoint['addresses'][0]} {endpoint['hostname']}.{service}")
+        with self.hosts_file.open("r+b", buffering=0) as file:
+            file.write("\n".join(lines).encode().ljust(HOSTS_FILE_BYTES, b"\n"))
+
+    def list_running(self, component: str) -> list[Pod]:
+        """Return the pods of one of the chart's components that have not been deleted."""
+        return [
+            pod
+            for pod in list(self.pods.values())
+            if pod.labels["app.kubernetes.io/component"] == component and not pod.deleted.is_set()
+        ]
+
+
+class Pod(threading.Thread):
+    """A pod with one container. Its output is in the file ``log``."""
+
+    def __init__(self, kubelet: Kubelet, manifest: Object, host: Host) -> None:
+        super().__init__(name=manifest["metadata"]["name"])
+        self.host = host
+        self.labels: dict[str, str] = manifest["metadata"]["labels"]
+        self.deleted = threading.Event()
+        self.is_ready = False
+        self.restarts = 0
+        self.log = kubelet.plane.folder / f"{self.name}.log"
+        self._kubelet = kubelet
+        self._plane = kubelet.plane
+        self._uid = manifest["metadata"]["uid"]
+        self._spec = manifest["spec"]
+        (self._container,) = self._spec["containers"]
+        self._variables: dict[str, str] = {}
+        self._process: subprocess.Popen[bytes] | None = None
+
+    def run(self) -> None:
+        self._set_link("up")
+        self._variables = self._read_variables()
+        self._report("Running")
+        code = self._run_container()
+        while self._spec["restartPolicy"] == "Always" and not self.deleted.wait(POLL_SECONDS):
+            self.restarts += 1
+            code = self._run_container()
+        self._set_link("down")
+        self._kubelet.free_hosts.append(self.host)
+        self._report("Failed" if code else "Succeeded")
+        self.deleted.wait()
+        options = {"gracePeriodSeconds": 0, "preconditions": {"uid": self._uid}}
+        with contextlib.suppress(OSError):  # another pod has its name by now
+            self._plane.request("DELETE", f"{NAMESPACE}/pods/{self.name}", options)
+
+    def kill(self) -> None:
+        """Kill the container's processes."""
+        if self._process is not None and self._process.poll() is None:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(self._process.pid, signal.SIGKILL)
+
+    def execute(self, *words: str) -> str:
+        """Run a command as `kubectl exec` would. Assert success, and return its output."""
+        done = subprocess.run(
+            self._wrap(words),
+            env=self._variables,
+            capture_output=True,
+            text=True,
+            timeout=scale_timeout(120),
+            check=False,
+        )
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    def _run_container(self) -> int:
+        """Run the container until it exits or the pod is deleted, and return its exit code."""
+        command = self._wrap([str(CONTAINER / "sentrio-container"), *self._container["args"]])
+        with self.log.open("a") as log:
+            process = self._process = subprocess.Popen(
+                command, env=self._variables, stdout=log, stderr=log, start_new_session=True
+            )
+        has_started = False
+        while process.poll() is None and not self.deleted.wait(POLL_SECONDS):
+            has_started = has_started or self._probe("startupProbe")
+            self._set_ready(has_started and self._probe("readinessProbe"))
+        self._set_ready(False)
+        if process.poll() is None and "lifecycle" in self._container:
+            self.execute(*self._container["lifecycle"]["preStop"]["exec"]["command"])
+        process.terminate()
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            process.wait(self._spec["terminationGracePeriodSeconds"])
+        self.kill()
+        return process.wait()
+
+    def _wrap(self, words: Sequence[str]) -> list[str]:
+        # `ip netns exec` also gives the command a mount namespace of its own.
+        script = 'mount --bind "$0" /etc/hosts && exec "$@"'
+        return self.host.wrap(["sh", "-c", script, str(self._kubelet.hosts_file), *words])
+
+    def _set_link(self, state: str) -> None:
+        subprocess.run(["ip", "-n", self.host.name, "link", "set", "eth0", state], check=True)
+
+    def _probe(self, kind: str) -> bool:
+        if kind not in self._container:
+            return True
+        target = self._container[kind]["httpGet"]
+        ports = {port["name"]: port["containerPort"] for port in self._container["ports"]}
+        connection = http.client.HTTPConnection(self.host.ip, ports[target["port"]], 10)
+        with self._kubelet.client.inside(), contextlib.closing(connection):
+            try:
+                connection.request("GET", target["path"])
+                return connection.getresponse().status == 200
+            except (OSError, http.client.HTTPException):
+                return False
+
+    def _set_ready(self, is_ready: bool) -> None:
+        if is_ready != self.is_ready:
+            self.is_ready = is_ready
+            self._report("Running")
+
+    def _report(self, phase: str) -> None:
+        now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+        ready = {"type": "Ready", "status": str(self.is_ready), "lastTransitionTime": now}
+        addresses = {"podIP": self.host.ip, "podIPs": [{"ip": self.host.ip}]}
+        status = {"phase": phase, "conditions": [ready], **addresses}
+        with contextlib.suppress(OSError):  # another pod has its name by now
+            self._plane.request(
+                "PATCH",
+                f"{NAMESPACE}/pods/{self.name}/status",
+                {"metadata": {"uid": self._uid}, "status": status},
+            )
+
+    def _read_variables(self) -> dict[str, str]:
+        """Return the container's environment, with folders of this machine for its mounts."""
+        folders = {
+            mount["mountPath"]: str(self._prepare_volume(mount["name"]))
+            for mount in self._container["volumeMounts"]
+        }
+        found = {"HOSTNAME": self.name, "DATA": folders["/data"], "HOME": folders["/data"]}
+        for variable in self._container["env"]:
+            if "valueFrom" in variable:
+                value = self._look_up(variable["valueFrom"])
+            else:
+                value = re.sub(r"\$\((\w+)\)", lambda match: found[match[1]], variable["value"])
+            found[variable["name"]] = folders.get(value, value)
+        return self._kubelet.programs.environment(**found)
+
+    def _look_up(self, source: Object) -> str:
+        if "fieldRef" in source:
+            fields = {"metadata.name": self.name, "status.podIP": self.host.ip}
+            return fields[source["fieldRef"]["fieldPath"]]
+        reference = source["secretKeyRef"]
+        secret = self._read_secret(reference["name"])
+        if reference.get("optional") and reference["key"] not in secret:
+            return ""
+        return secret[reference["key"]].decode()
+
+    def _read_secret(self, name: str) -> dict[str, bytes]:
+        data: dict[str, Any] = self._plane.request("GET", f"{NAMESPACE}/secrets/{name}")["data"]
+        return {key: base64.b64decode(value) for key, value in data.items()}
+
+    def _prepare_volume(self, name: str) -> Path:
+        (volume,) = (each for each in self._spec["volumes"] if each["name"] == name)
+        folder = self._plane.folder / f"{self._uid}-{name}"
+        if claim := volume.get("persistentVolumeClaim"):
+            path = f"{NAMESPACE}/persistentvolumeclaims/{claim['claimName']}"
+            folder = self._plane.folder / self._plane.request("GET", path)["spec"]["volumeName"]
+        folder.mkdir(exist_ok=True)
+        if secret := volume.get("secret"):
+            for key, content in self._read_secret(secret["secretName"]).items():
+                (folder / key).write_bytes(content)
+        return folder
