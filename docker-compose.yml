@@ -5,7 +5,7 @@
 #   redis-cli -c -p 7001                                  (clients with support for clusters)
 #   docker-compose exec node-1 sentrio cluster check node-1:7001
 #
-# The settings are in .env. docs/tutorial/getting-started.md says more. Clients in containers are redirected to the
+# The settings are in .env. docs/how-to/docker-compose.md says more. Clients in containers are redirected to the
 # containers' addresses, and all others to the published ports.
 
 x-image: &image

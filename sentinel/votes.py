@@ -1,7 +1,7 @@
 """The sentinel's part in synchronous replication: it stores the in-sync sets of shards.
 
 Nodes send it their requests, whether or not it monitors them. Its votes are saved in the config
-file with its other state. `docs/reference/sync-replication.md` specifies the protocol.
+file with its other state. `docs/internals/sync-replication.md` specifies the protocol.
 """
 
 from __future__ import annotations

@@ -126,7 +126,7 @@ def show_version(context: click.Context, _: click.Parameter, wanted: bool) -> No
         "sentrio node --port 6379": "Run a single server.",
         "sentrio cluster --help": "Show the commands for operators of a cluster.",
         'eval "$(_SENTRIO_COMPLETE=bash_source sentrio)"': (
-            "Enable completion in bash. For zsh and fish, see docs/tutorial/getting-started.md."
+            "Enable completion in bash. For zsh and fish, see docs/how-to/install.md."
         ),
     },
 )

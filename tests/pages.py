@@ -36,7 +36,7 @@ LIMIT: Final = 120.0
 _PARTS: Final = re.compile(r"^#+ ([^\n]*)$|^ *```(\w*)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 # A README that is tested elsewhere installs the program: here it is installed already.
 _INSTALLATION: Final = re.compile(r"\b(pip|pipx|uv|venv|activate|brew|apt|apt-get)\b|^\./run")
-_RUN: Final = re.compile(r"^\./run(?! (test|check|bench|sanitize|fuzz|install)\b)")
+_RUN: Final = re.compile(r"^\./run(?! (test|check|docs|bench|sanitize|fuzz|install)\b)")
 
 _PROMPT: Final = re.compile(r"[\d.]+:\d+> ")
 
@@ -74,7 +74,7 @@ def list_command_lines(page: Path) -> list[CommandLine]:
         else:
             continue
         for number, command, output in commands:
-            if _PROMPT.match(output):  # test_readme.py compares what redis-cli answers
+            if _PROMPT.match(output):  # test_getting_started.py compares what redis-cli answers
                 output = ""
             # The script installs the program, and runs it or the tests.
             command = _RUN.sub("sentrio", re.sub(r"^\./run(?= *(#|$))", "./run up", command))
@@ -145,11 +145,14 @@ def list_examples() -> list[CommandLine]:
 
 
 def write_program(folder: Path) -> str:
-    """Write a command `sentrio` that runs the program under test. Return a PATH that finds it."""
+    """Write `sentrio` and `python` for the program under test. Return a PATH that finds them."""
     program = folder / "bin" / "sentrio"
     program.parent.mkdir(parents=True)
     program.write_text(f'#!/bin/sh\nexec {shlex.quote(sys.executable)} -P -m sentrio "$@"\n')
-    program.chmod(0o755)
+    python = program.with_name("python")
+    python.write_text(f'#!/bin/sh\nexec {shlex.quote(sys.executable)} "$@"\n')
+    for path in (program, python):
+        path.chmod(0o755)
     return f"{program.parent}:{os.environ['PATH']}"
 
 

@@ -19,7 +19,7 @@ from tests.installation import ROOT
 WORDS: Final = Path(__file__).with_name("retired_words.txt")
 EXEMPTION: Final = "retired: ok"
 CHECKED: Final = (
-    *("bench", "cluster", "deploy", "docs", "node", "sentinel", "sentrio", "tests"),
+    *("bench", "cluster", "deploy", "docs", "examples", "node", "sentinel", "sentrio", "tests"),
     *("CONTRIBUTING.md", "README.md", "docker-compose.yml", "pyproject.toml", "run", "setup.py"),
 )
 SUFFIXES: Final = ("", ".c", ".conf", ".h", ".lua", ".md", ".py", ".pyi", ".sh", ".toml", ".yml")

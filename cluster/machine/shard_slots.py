@@ -8,7 +8,7 @@
 3. The same answer decides an atomic move that has been granted. No timeout does.
 4. A member of the in-sync set leaves its shard by itself only when the log has no slots.
 
-`docs/reference/sync-replication.md` has the reasons. Without synchronous replication, nothing here
+`docs/internals/sync-replication.md` has the reasons. Without synchronous replication, nothing here
 acts.
 """
 

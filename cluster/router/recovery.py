@@ -1,4 +1,4 @@
-"""Finds out what became of the requests on a broken connection (`docs/reference/exactly-once.md`).
+"""Finds out what became of the requests on a broken connection (`docs/internals/exactly-once.md`).
 
 The shard that the connection led to has recorded the replies to its writes. The router asks that
 shard's master, which may be a new one, and holds the requests' slots until it has the answer. A

@@ -7,7 +7,7 @@ After a refusal a connection is *stopped*: it sends nothing more until all that 
 answered. Then the dispatcher gets the refused and the queued requests at once, in their order.
 
 A node with synchronous replication records the replies to writes
-(`docs/reference/exactly-once.md`). The connection is then a *stream*, in which both sides count the
+(`docs/internals/exactly-once.md`). The connection is then a *stream*, in which both sides count the
 replies.
 """
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from docs.pages import commands, compatibility, configuration, metrics
+from docs.pages import command_line, commands, compatibility, configuration, metrics, python_api
 
-for page in (commands, compatibility, configuration, metrics):
+for page in (command_line, commands, compatibility, configuration, metrics, python_api):
     target = Path(__file__).resolve().parents[1] / page.NAME
     target.write_text(page.write(), encoding="utf-8")
     sys.stdout.write(f"{target}\n")

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from docs.pages.evidence import find_evidence, find_servers
+from docs.pages.markdown import format_table
 from sentrio.cluster.composition import install_cluster
 from sentrio.node.composition import DATA_TYPES, compose
 from sentrio.node.config import make_config
@@ -25,27 +26,33 @@ _INTRODUCTION: Final = """\
 
 <!-- Written by `python -m docs.pages` from the declarations and the tests. -->
 
-The commands of `sentrio node`, with the semantics of Redis 7.4. Other commands are unknown to it.
-*Since* is the version of Redis that introduced the command. Deprecated commands work, but have a
-better successor. The server itself returns the same facts and more, such as flags, positions of
-keys and ACL categories: `COMMAND INFO name`, `COMMAND DOCS name`.
+These are all the commands that `sentrio node` accepts. They follow the semantics of Redis 7.4,
+apart from a few [differences](differences.md). For flags, key positions and ACL categories, ask the
+server: `COMMAND INFO name` or `COMMAND DOCS name`.
 
-*Tested* shows how tests call the command, according to their source text:
+*Since* is the Redis version that introduced the command. Deprecated commands still work. The last
+column is explained under [How commands are tested](#how-commands-are-tested).
 
-| tested | how |
+"""
+
+_TESTS: Final = """\
+## How commands are tested
+
+The *Tested* column is derived from the source code of the tests:
+
+| Label | How the command is called |
 | --- | --- |
-| random | random calls with valid and invalid arguments, on this server and on a redis-server. \
-Replies in both protocols, effects, events and data must be equal (`tests/differential/families`) |
-| compared | scripts on this server and on a redis-server. Their replies must be equal \
+| random | With random valid and invalid arguments, on both Sentrio and a real server. Replies in \
+both protocols, effects, events and data must match (`tests/differential/families`) |
+| compared | In scripted sessions on both Sentrio and a real server. The replies must match \
 (`tests/differential`) |
-| unit | in the test's process (`tests/unit`) |
-| processes | on running servers, with real clients and redis-servers (`tests/integration`) |
-| simulated | on servers in virtual time, with faults from a seed (`tests/simulation`) |
-| chaos | on servers that are killed, stopped and disconnected meanwhile (`tests/chaos`) |
+| unit | Inside the test process (`tests/unit`) |
+| processes | On running servers, with real clients and Redis servers (`tests/integration`) |
+| simulated | On servers in virtual time, with faults drawn from a seed (`tests/simulation`) |
+| chaos | On servers that are being killed, paused and disconnected (`tests/chaos`) |
 
-*Compared with* names the servers of the first two kinds of tests. The answers of COMMAND are
-compared with those of Redis 7.0, for all commands that it has.
-
+*Against* names the real servers used in the first two kinds of test. The output of COMMAND is
+compared with Redis 7.0 for every command that version has.
 """
 
 _TITLES: Final = {
@@ -55,8 +62,8 @@ _TITLES: Final = {
     "transactions": "Transactions",
     "scripting": "Scripts and functions",
     "connection": "Connections",
-    "server": "The server",
-    "cluster": "The cluster",
+    "server": "Server",
+    "cluster": "Cluster",
 }
 
 
@@ -73,7 +80,7 @@ def installed_commands() -> list[Command]:
     return [command for command in commands if command.spec.function is not None]
 
 
-def _row(command: Command, evidence: Sequence[str], servers: Sequence[str]) -> str:
+def _row(command: Command, evidence: Sequence[str], servers: Sequence[str]) -> Sequence[str]:
     spec = command.spec
     syntax = render(parse(spec.syntax, len(spec.keys)))
     name = f"{spec.name.replace('|', ' ').upper()} {syntax}".strip()
@@ -81,11 +88,10 @@ def _row(command: Command, evidence: Sequence[str], servers: Sequence[str]) -> s
     if spec.deprecated_since:
         summary += f" *Deprecated since {spec.deprecated_since}"
         summary += f", use {spec.replaced_by}.*" if spec.replaced_by else ".*"
-    cells = (
-        *(f"`{name}`", summary, spec.since, spec.complexity),
-        *(", ".join(evidence), ", ".join(servers)),
-    )
-    return "| " + " | ".join(cell.replace("|", "\\|") for cell in cells) + " |\n"
+    if spec.complexity:
+        summary += f"<br>Complexity: {spec.complexity}"
+    tested = ", ".join(evidence) + (f"<br>Against {', '.join(servers)}" if servers else "")
+    return f"`{name}`", summary, spec.since, tested
 
 
 def write() -> str:
@@ -98,17 +104,13 @@ def write() -> str:
     for group, title in _TITLES.items():
         members = [command for command in commands if command.spec.group == group]
         if members:
-            parts.append(f"## {title}\n\n")
-            parts.append(
-                "| command | what it does | since | complexity | tested | compared with |\n"
-            )
-            parts.append("| --- | --- | --- | --- | --- | --- |\n")
-            parts += [
+            rows = [
                 _row(member, evidence[_name(member)], servers[_name(member)])
                 for member in sorted(members, key=_name)
             ]
-            parts.append("\n")
-    return "".join(parts).rstrip("\n") + "\n"
+            table = format_table(("Command", "Description", "Since", "Tested"), rows)
+            parts.append(f"## {title}\n\n{table}\n")
+    return "".join(parts) + _TESTS
 
 
 def _name(command: Command) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from docs.pages.markdown import format_table
 from sentrio.node.config import directives, ignored
 from sentrio.node.config.directive import Directive, Memory
 from sentrio.node.config.syntax import format_memory
@@ -15,25 +16,26 @@ _INTRODUCTION: Final = """\
 
 <!-- Written by `python -m docs.pages` from the declarations in node/config. -->
 
-`sentrio node [/path/to/sentrio.conf] [--DIRECTIVE VALUE ...] [-]` takes the arguments of
-`redis-server`: an optional file in the syntax of redis.conf, options that are read like lines after
-the end of the file, and `-` for more lines from standard input. Later lines override earlier ones.
+`sentrio node [/path/to/sentrio.conf] [--DIRECTIVE VALUE ...] [-]` takes the same arguments as
+`redis-server`: an optional file in redis.conf syntax, options that are treated as extra lines at
+the end of that file, and `-` to read more lines from standard input. Later lines override earlier
+ones.
 
 ## Syntax
 
-- Each line has one directive: its name, in upper or lower case, and its arguments, separated by
-  spaces. Empty lines and lines that start with `#` are ignored.
-- An argument may be quoted: in `"…"`, `\\n \\r \\t \\a \\b \\xHH \\" \\\\` are escapes; in `'…'`
-  only `\\'` is one.
-- A size is a number of bytes with an optional unit: `1k` is 1000, `1kb` 1024, and so on for `m`,
-  `mb`, `g`, `gb`, in any case.
-- `include path` reads another file at that place. A path with `*`, `?` or `[` reads all matching
-  files, sorted by name; there may be none. Relative paths start at the working directory.
-- `rename-command NAME NEWNAME` renames a command; `""` as the new name removes it.
-- On the command line, an argument that starts with `--` begins a new line, unless the option before
-  it still lacks a value: `--port 6380 --save "" --bind 127.0.0.1 ::1`.
+- Each line holds one directive: a case-insensitive name followed by its arguments, separated by
+  spaces. Blank lines and lines that start with `#` are ignored.
+- Arguments can be quoted. Double quotes support the escapes `\\n \\r \\t \\a \\b \\xHH \\" \\\\`,
+  and single quotes only `\\'`.
+- A size is a number of bytes with an optional, case-insensitive unit: `1k` is 1000 and `1kb` is
+  1024, and likewise for `m`, `mb`, `g` and `gb`.
+- `include path` reads another file at that point. A path that contains `*`, `?` or `[` reads all
+  matching files, if any, in name order. Relative paths start from the working directory.
+- `rename-command NAME NEWNAME` renames a command. Renaming it to `""` removes it.
+- On the command line, an argument that starts with `--` begins a new directive, unless the previous
+  one still needs a value: `--port 6380 --save "" --bind 127.0.0.1 ::1`.
 
-An invalid line stops the start, with its file, number and text, and the reason:
+An invalid line stops startup with an error that gives the file, the line and the reason:
 
 ```
 *** FATAL CONFIG FILE ERROR (Sentrio VERSION) ***
@@ -43,23 +45,25 @@ In /etc/sentrio.conf
 argument must be a memory value
 ```
 
-While the server runs, `CONFIG GET pattern ...` returns values, and `CONFIG SET name value ...` sets
-one or several: all of them, or none if one is refused. `CONFIG REWRITE` updates the file. It keeps
-comments and order, replaces lines whose values have changed, and appends values that differ from
-the default.
+## Changing settings at runtime
 
-The column *set* says whether CONFIG SET can change a directive. *Protected* directives can be
-changed only if `enable-protected-configs` allows it. CONFIG GET returns *hidden* ones only by their
-full name.
+`CONFIG GET pattern ...` returns current values. `CONFIG SET name value ...` changes one or more,
+and changes none if any is rejected. `CONFIG REWRITE` saves them to the file: it keeps comments and
+line order, replaces lines whose values have changed, and appends values that differ from the
+default.
+
+The *Runtime* column below shows whether CONFIG SET can change a directive. *Protected* directives
+can be changed only if `enable-protected-configs` allows it. CONFIG GET returns *hidden* ones only
+when you ask for them by their full name.
 
 """
 
 _IGNORED: Final = """\
 ## Accepted without effect
 
-These directives of Redis and Valkey have no effect here. They are checked, returned by CONFIG GET
-and written by CONFIG REWRITE, so that files and tools made for them work. At start, the server
-logs a warning for each that differs from its default.
+These Redis and Valkey directives have no effect in Sentrio. They are still validated, returned by
+CONFIG GET and written by CONFIG REWRITE, so existing config files and tools keep working. At
+startup, the server logs a warning for each one that is not at its default.
 
 """
 
@@ -75,7 +79,7 @@ def _default(directive: Directive) -> str:
     return f"`{text}`" if text else '`""`'
 
 
-def _row(directive: Directive) -> str:
+def _row(directive: Directive) -> tuple[str, ...]:
     names = "<br>".join(f"`{name}`" for name in (directive.name, *directive.aliases))
     if directive.name in _RENAMED:
         names += "<!-- retired: ok -->"
@@ -87,13 +91,12 @@ def _row(directive: Directive) -> str:
         marks = ["protected"]
     if directive.hidden:
         marks.append("hidden")
-    cells = (names, kind, _default(directive), ", ".join(marks), directive.help)
-    return "| " + " | ".join(cell.replace("|", "\\|") for cell in cells) + " |\n"
+    return names, kind, _default(directive), ", ".join(marks), directive.help
 
 
 def _table(title: str, section: list[Directive]) -> str:
-    head = "| name | type | default | set | meaning |\n| --- | --- | --- | --- | --- |\n"
-    return f"### {title}\n\n{head}{''.join(map(_row, section))}\n"
+    head = ("Name", "Type", "Default", "Runtime", "Meaning")
+    return f"### {title}\n\n{format_table(head, map(_row, section))}\n"
 
 
 def write() -> str:

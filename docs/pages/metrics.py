@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from docs.pages.markdown import format_table
 from sentrio.node.telemetry.catalogue import PREFIX, SECTIONS, Metric
 
 NAME: Final = "reference/metrics.md"
@@ -13,43 +14,40 @@ _INTRODUCTION: Final = """\
 
 <!-- Written by `python -m docs.pages` from node/telemetry/catalogue.py. -->
 
-With `metrics-port`, a node, a router or a sentinel answers HTTP requests on that port, at the
-addresses of `metrics-bind` (by default loopback). There is neither a password nor TLS: open the
-port only to the network of your Prometheus server and your probes.
+When `metrics-port` is set, a node, router or sentinel serves HTTP on that port, at the addresses in
+`metrics-bind` (loopback by default). There is no password and no TLS, so open the port only to your
+Prometheus server and your probes. [Monitor a deployment](../how-to/monitor.md) explains what to
+watch.
 
-| path | answer |
+| Path | Response |
 | --- | --- |
-| `/metrics` | the metrics below, in Prometheus's text format |
-| `/healthz` | 200 if the process works; no answer if it hangs |
-| `/readyz` | 200 if the server can take clients; otherwise 503, with the reason as text |
+| `/metrics` | The metrics below, in the Prometheus text format |
+| `/healthz` | 200 if the process is working, and no response if it has hung |
+| `/readyz` | 200 if the server can accept clients, or 503 with the reason in the body |
 
-A server is ready when it has loaded its data. A replica must also be connected to its master and
-fully synchronized, a node of a cluster must see the cluster as up, and a sentinel must monitor at
-least one master. A master with [synchronous replication](sync-replication.md) is not ready while
-its `sync_state` is `starting`, `deposed` or `stalled`. A restart would not help it, so `/healthz`
-stays 200.
+A server is ready once it has loaded its data. In addition, a replica must be connected to its
+master and fully synced, a cluster node must see the cluster as up, and a sentinel must be
+monitoring at least one master. A master with [synchronous replication](sync-replication.md) is not
+ready while its `sync_state` is `starting`, `deposed` or `stalled`. A restart would not help in
+those states, so `/healthz` still returns 200.
 
-A scrape runs in slices of half a millisecond, and clients are served in between. At most 32
-connections are accepted, and each request must arrive within ten seconds.
+A scrape runs in half-millisecond slices, with clients served in between. The port accepts up to 32
+connections, and each request must arrive within ten seconds.
 
-Names, types and labels are those of
-[redis_exporter](https://github.com/oliver006/redis_exporter), so its dashboards and alerts work.
-The exporter itself works with Sentrio's nodes and sentinels, too.
-[deploy/prometheus.yml](../../deploy/prometheus.yml) scrapes the cluster of
-[docker-compose.yml](../../docker-compose.yml), and
-[deploy/grafana/sentrio.json](../../deploy/grafana/sentrio.json) is a dashboard for it.
+Names, types and labels match [redis_exporter](https://github.com/oliver006/redis_exporter), so
+dashboards and alerts written for it work unchanged. The exporter itself also works with Sentrio
+nodes and sentinels.
 
 """
 
 
-def _row(metric: Metric) -> str:
-    labels = ", ".join(metric.labels)
-    return f"| `{PREFIX}{metric.name}` | {metric.kind} | {labels} | {metric.help} |\n"
+def _row(metric: Metric) -> tuple[str, ...]:
+    return f"`{PREFIX}{metric.name}`", metric.kind, ", ".join(metric.labels), metric.help
 
 
 def _table(title: str, section: list[Metric]) -> str:
-    head = "| metric | kind | labels | meaning |\n| --- | --- | --- | --- |\n"
-    return f"## {title}\n\n{head}{''.join(map(_row, section))}\n"
+    head = ("Metric", "Type", "Labels", "Meaning")
+    return f"## {title}\n\n{format_table(head, map(_row, section))}\n"
 
 
 def write() -> str:

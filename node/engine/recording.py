@@ -1,7 +1,7 @@
 """Records the replies to a router's writes, so that it can ask for them after a failure.
 
 A connection of a router is a *stream*, and a request is known by the index of its reply there. The
-reply to a write is its *completion record* (RIFL, SOSP 2015). `docs/reference/exactly-once.md` has
+reply to a write is its *completion record* (RIFL, SOSP 2015). `docs/internals/exactly-once.md` has
 the protocol. This module keeps its invariant: **a change and its record are in one transaction of
 the command log.**
 

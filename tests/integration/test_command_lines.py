@@ -49,6 +49,8 @@ STAGES: Final = {
             PROGRAM="sentrio node" start_redis ${place%:*} ${place#*:} --cluster-enabled yes
         done""",
     "Faults": "end_servers",
+    # The tutorial restarts and resizes one cluster, which the function would replace each time.
+    "Open the shop": "unset -f sentrio",
     "Shell completion": "mkdir -p ~/.config/fish",
     "A single server, or a master with replicas": """
         # Each of the two machines reaches the other one from its own address.
@@ -68,9 +70,9 @@ STAGES: Final = {
         unset REDISCLI_AUTH
         start_cluster 3 10.0.0.{1,2,3}:6379
         start_redis 10.0.1.1 6379 --cluster-enabled yes""",
-    "Monitoring a cluster": "start_cluster 3 10.0.0.{1,2,3,4,5,6}:7000",
+    "Set up the sentinels": "start_cluster 3 10.0.0.{1,2,3,4,5,6}:7000",
     "Shards are masters": "wait_for eval 'redis-cli -p 26379 SENTINEL MASTERS | grep b91e'",
-    "Sentinels: `sentrio sentinel`": "start_redis 10.0.0.1 6379",
+    "Sentinel": "start_redis 10.0.0.1 6379",
     "Take a backup": """
         name_hosts 127.0.0.1 node-1
         start_cluster 2 127.0.0.1:700{1,2}
@@ -83,7 +85,7 @@ STAGES: Final = {
     "Restore RDB files": """
         redis-cli -h new-node -p 7001 GET greeting | grep hello || return
         redis-cli -h new-node -p 7001 FCALL greet 0 | grep hi""",
-    "Scaling and moving": """
+    "Add a shard": """
         start_cluster 3 10.0.0.{1,2,3}:6379
         start_redis 10.0.0.7 6379 --cluster-enabled yes
         start_redis 10.0.1.7 6379 --cluster-enabled yes""",
@@ -92,7 +94,7 @@ STAGES: Final = {
         echo 'port 6379' | tee /etc/sentrio.conf >/etc/sentrio/6379.conf
         echo 'sentinel monitor shop 127.0.0.1 8888 1' >/etc/sentinel.conf
         start_redis 127.0.0.1 8888""",
-    "The router: a cluster for every client": """
+    "Router": """
         PROGRAM="sentrio node" start_cluster 3 10.0.0.{1,2,3}:7000""",
     "Atomic across slots": "sentrio up --wait",
     "sentrio router": """

@@ -1,4 +1,4 @@
-"""Shells complete the program's command lines, as docs/tutorial/getting-started.md sets them up."""
+"""Shells complete the program's command lines, as docs/how-to/install.md sets them up."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ ABOVE: Final = {"zsh": "autoload -Uz compinit && compinit -u\n"}
 
 def read_setup(shell: str) -> str:
     """Return the line that the page adds to the shell's configuration."""
-    text = (ROOT / "docs/tutorial/getting-started.md").read_text()
+    text = (ROOT / "docs/how-to/install.md").read_text()
     found = re.search(rf"^echo '(.*)' >> ~/{re.escape(FILES[shell])}", text, re.MULTILINE)
     assert found is not None, shell
     return found[1]

@@ -1,4 +1,4 @@
-"""The procedures of `docs/how-to/operations.md` for synchronous replication."""
+"""The procedures for synchronous replication that the guides in `docs/how-to/` describe."""
 
 from __future__ import annotations
 

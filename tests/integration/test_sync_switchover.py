@@ -1,6 +1,6 @@
 """A deployment that replicates asynchronously is switched over to synchronous replication.
 
-The steps are those of `docs/how-to/operations.md`.
+The steps are those of `docs/how-to/sync-replication.md`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """A router's requests are executed once, at whichever step their master fails.
 
-`docs/reference/exactly-once.md` describes the protocol. All scenarios run whole servers in virtual
+`docs/internals/exactly-once.md` describes the protocol. All scenarios run whole servers in virtual
 time.
 """
 

@@ -9,7 +9,9 @@ from types import ModuleType
 import click
 import pytest
 
-from docs.pages import commands, compatibility, configuration, metrics
+from docs.pages import command_line, commands, compatibility, configuration, metrics, python_api
+from docs.site.navigation import DOCS, SECTIONS, list_pages, read_menu
+from sentrio import testing
 from sentrio.node.config import make_config
 from sentrio.node.telemetry.catalogue import METRICS, PREFIX
 from tests.installation import ROOT
@@ -17,11 +19,10 @@ from tests.pages import list_commands
 from tests.vocabulary import list_files
 
 COMMANDS = list_commands()
-PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
-PAGES = [page for page in PAGES if page.name != "rival-benchmarks.md"]  # about to be replaced
+PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/*/*.md")])
 LINK = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
 FENCE = re.compile(r"```.*?```", re.DOTALL)
-pages = pytest.mark.parametrize("path", PAGES, ids=lambda path: path.name)
+pages = pytest.mark.parametrize("path", PAGES, ids=lambda path: str(path.relative_to(ROOT)))
 
 
 def anchors(path: Path) -> set[str]:
@@ -31,7 +32,9 @@ def anchors(path: Path) -> set[str]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("page", [commands, configuration, metrics], ids=lambda page: page.NAME)
+@pytest.mark.parametrize(
+    "page", [command_line, commands, configuration, metrics, python_api], ids=lambda page: page.NAME
+)
 def test_generated_pages_are_fresh(page: ModuleType) -> None:
     found = (ROOT / "docs" / page.NAME).read_text(encoding="utf-8")
     assert found == page.write(), "run python -m docs.pages"
@@ -64,14 +67,16 @@ def test_links(path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "name", ["docs/internals/architecture.md", "docs/internals/mechanisms.md", "CONTRIBUTING.md"]
+    "page",
+    [*sorted(DOCS.glob("internals/*.md")), ROOT / "CONTRIBUTING.md"],
+    ids=lambda path: path.name,
 )
-def test_source_files_exist(name: str) -> None:
+def test_source_files_exist(page: Path) -> None:
     """A path in a page about the code is the end of a real one. The example type is in tests/."""
     tops = ("bench", "cluster", "deploy", "docs", "node", "sentinel", "sentrio", "tests")
     paths = [*ROOT.glob("*.py"), *(path for top in tops for path in list_files(ROOT / top))]
     known = "".join(f"{path.relative_to(ROOT.parent)}/\n" for path in paths)
-    text = FENCE.sub("", (ROOT / name).read_text()).replace("node/types/tally", "tests/tally")
+    text = FENCE.sub("", page.read_text()).replace("node/types/tally", "tests/tally")
     named = re.findall(r"`([\w/]+(?:\.py|\.c|\.h|/\w+/))`", text)
     assert [each for each in named if f"/{each.rstrip('/')}/" not in known] == []
 
@@ -81,13 +86,22 @@ def test_fences_are_closed(path: Path) -> None:
     assert path.read_text().count("```") % 2 == 0
 
 
-def test_readme_leads_to_every_page() -> None:
-    readme = (ROOT / "README.md").read_text()
-    reached = {target.partition("#")[0] for target in LINK.findall(readme)}
-    for path in ROOT.glob("docs/**/*.md"):
-        name = str(path.relative_to(ROOT))
-        others = [page for page in PAGES if page != path and path.name in page.read_text()]
-        assert name in reached or others, name
+def test_every_page_is_in_the_menu() -> None:
+    written = {page for section in SECTIONS for page in DOCS.glob(f"{section}/*.md")}
+    assert written - set(list_pages(read_menu())) == set(), "add a line to the section's README.md"
+
+
+def test_python_api_is_complete() -> None:
+    page = python_api.write()
+    assert [name for name in testing.__all__ if not re.search(f"### {name}\n|`{name}`", page)] == []
+
+
+def test_tutorial_shows_the_code_of_the_example() -> None:
+    """`test_command_lines.py` runs the tutorial's commands."""
+    blocks = re.findall(r"```python\n(.*?)```", (DOCS / "tutorial/shop.md").read_text(), re.DOTALL)
+    source = (ROOT / "examples/shop/shop.py").read_text()
+    assert blocks
+    assert [block for block in blocks if block not in source] == []
 
 
 @pages
@@ -123,14 +137,19 @@ def test_directives_and_metrics_exist(path: Path) -> None:
     text = path.read_text()
     for name in re.findall(r"`(redis_[a-z_]+)`", text):
         assert name.removeprefix(PREFIX) in METRICS, name
-    if path.name in ("guarantees.md", "operations.md", "getting-started.md", "migrating.md"):
+    if path.name in NAMING_DIRECTIVES:
         for name in re.findall(r"`((?:[a-z]+-)+[a-z]+)(?: [^`]*)?`", text):
             if name not in NO_DIRECTIVES:
                 assert config.find(name) is not None, name
 
 
+# Pages on which every hyphenated word in code is a directive, except for NO_DIRECTIVES.
+NAMING_DIRECTIVES = {
+    *("checklist.md", "getting-started.md", "guarantees.md", "migrating.md", "monitor.md"),
+    *("scale.md", "troubleshoot.md", "upgrade.md"),
+}
 NO_DIRECTIVES = {
     *("redis-cli", "redis-server", "redis-check-rdb", "redis-check-aof", "docker-compose"),
-    *("sentrio-container", "add-node", "redis-sentinel", "externally-managed-environment"),
+    *("sentrio-container", "add-node", "redis-sentinel", "sentrio-cluster"),
     "read-only",  # a value of sync_state
 }

@@ -1,6 +1,6 @@
 """Synchronous replication: a master replies once every in-sync replica has the write.
 
-`docs/reference/sync-replication.md` specifies the protocol, and :mod:`.machine` implements it
+`docs/internals/sync-replication.md` specifies the protocol, and :mod:`.machine` implements it
 without I/O. The other modules connect it with a server:
 
 - :mod:`.component`: the machine's driver, and its part in changes of the role

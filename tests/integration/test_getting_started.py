@@ -1,4 +1,4 @@
-"""The README's examples with redis-cli and redis-py work as shown."""
+"""The first page's examples with redis-cli and redis-py work as shown, through a router."""
 
 from __future__ import annotations
 
@@ -8,19 +8,21 @@ import subprocess
 
 import redis
 
-from sentrio.testing import ServerProcess, scale_timeout
+from sentrio.testing import Cluster, ServerProcess, scale_timeout
 from tests.conftest import require_program
 from tests.installation import ROOT
 
+PAGE = ROOT / "docs/tutorial/getting-started.md"
 PROMPT = re.compile(r"^127\.0\.0\.1:6379(?:\[\d+\])?(?:\(TX\))?> ", re.MULTILINE)
 
 
 def find_blocks(kind: str) -> list[str]:
-    """Return the README's code blocks of a language."""
-    return re.findall(rf"```{kind}\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
+    """Return the page's code blocks of a language."""
+    return re.findall(rf"```{kind}\n(.*?)```", PAGE.read_text(), re.DOTALL)
 
 
-def test_tour(node: ServerProcess) -> None:
+def test_tour(sentrio_cluster: Cluster) -> None:
+    router = sentrio_cluster.router
     sessions = [block for block in find_blocks("console") if PROMPT.search(block)]
     assert sessions
     for session in sessions:
@@ -31,7 +33,7 @@ def test_tour(node: ServerProcess) -> None:
         )
         options = before.split()[2:]
         done = subprocess.run(
-            [require_program("redis-cli"), "-p", str(node.port), "--no-raw", *options],
+            [require_program("redis-cli"), "-p", str(router.port), "--no-raw", *options],
             input="\n".join(requests) + "\n",
             capture_output=True,
             text=True,
@@ -40,18 +42,18 @@ def test_tour(node: ServerProcess) -> None:
         )
         # redis-cli ends an error with an empty line when it is not interactive.
         assert done.stdout.replace("\n\n", "\n") == "".join(replies), done.stdout
-    check_program(node)
+    check_program(router)
 
 
-def check_program(node: ServerProcess) -> None:
+def check_program(router: ServerProcess) -> None:
     """Check the example with redis-py, which uses the data of the examples before it."""
     (program,) = find_blocks("python")
     setup, _, calls = program.partition("\n\n")
     assert setup == "import redis"
     start, *lines = calls.splitlines()
     assert start == "db = redis.Redis(decode_responses=True)"
-    with redis.Redis(port=node.port, decode_responses=True) as db:
+    with redis.Redis(port=router.port, decode_responses=True) as db:
         for line in lines:
             call, _, reply = line.partition("#")
-            # `eval` is safe here: the text comes from the README.
+            # `eval` is safe here: the text comes from the page.
             assert eval(call, {"db": db}) == ast.literal_eval(reply.strip()), line
