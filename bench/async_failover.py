@@ -22,17 +22,15 @@ from bench.results import (
     max_difference,
     max_ratio,
 )
-from bench.shards import TIMEOUT, Pair
+from bench.shards import TIMEOUT, Pair, start_sentinels
 from bench.writer import Writer
 from sentrio.testing import (
-    SENTINEL,
     Cluster,
     Sentinels,
 )
 
 DOWN_AFTER: Final = 1000  # ms; also the cluster's node timeout
 FAILOVER_TIMEOUT: Final = 5000  # ms; twice this time passes before a master's next failover
-SENTINELS: Final = 3
 MAX_ELECTION_DELAY_SECONDS: Final = 0.5  # beyond Redis's
 
 
@@ -48,25 +46,19 @@ def run(servers: Servers, kills: int) -> Iterator[Table]:
     """
     report_progress("a master with sentinels")
     yield Table("A master with sentinels", _monitor_masters(servers.pair, kills))
-    for title, sentinel in (("with sentinels", [*SENTINEL]), ("without sentinels", None)):
+    for title, has_sentinels in (("with sentinels", True), ("without sentinels", False)):
         report_progress(f"a cluster {title}")
-        yield Table(f"A cluster {title}", _kill_in_clusters(servers.pair, sentinel, kills))
-
-
-def _monitor(group: Sentinels | Cluster, sentinel: list[str]) -> None:
-    group.monitor(
-        [sentinel] * SENTINELS, down_after_ms=DOWN_AFTER, failover_timeout_ms=FAILOVER_TIMEOUT
-    )
+        yield Table(f"A cluster {title}", _kill_in_clusters(servers.pair, has_sentinels, kills))
 
 
 class Monitored:
     """A master, two replicas and three sentinels of one kind, and the results of failovers."""
 
-    def __init__(self, stack: ExitStack, server: list[str], sentinel: list[str], name: str) -> None:
+    def __init__(self, stack: ExitStack, server: list[str], name: str) -> None:
         self.taken: list[float] = []
         self.lost = 0
         self.group = stack.enter_context(Sentinels.of([server] * 3, name=name)).form()
-        _monitor(self.group, sentinel)
+        start_sentinels(self.group, DOWN_AFTER, FAILOVER_TIMEOUT)
         self._writer = stack.enter_context(Writer(self.group.nodes, b"written"))
 
     def kill_master(self) -> None:
@@ -87,12 +79,8 @@ class Monitored:
 
 def _monitor_masters(servers: Commands, failovers: int) -> list[Measurement]:
     """Measure both kinds in turns."""
-    sentinels = [*SENTINEL], [*servers[1], "--sentinel"]
     with ExitStack() as stack:
-        pair = [
-            Monitored(stack, server, sentinel, name)
-            for server, sentinel, name in zip(servers, sentinels, NAMES, strict=True)
-        ]
+        pair = [Monitored(stack, server, name) for server, name in zip(servers, NAMES, strict=True)]
         for _ in range(failovers):
             for each in pair:
                 each.kill_master()
@@ -117,27 +105,25 @@ def _compare(
 
 
 def _start_cluster(
-    stack: ExitStack, command: list[str], name: str, sentinel: list[str] | None
+    stack: ExitStack, command: list[str], name: str, has_sentinels: bool
 ) -> list[Pair]:
-    """Start three shards, which fail over by themselves unless there is a sentinel's command."""
+    """Start three shards, which fail over by themselves unless they have sentinels."""
     directives = ["--cluster-node-timeout", str(DOWN_AFTER)]
-    directives += ["--cluster-replica-no-failover", "yes" if sentinel else "no"]
+    directives += ["--cluster-replica-no-failover", "yes" if has_sentinels else "no"]
     cluster = stack.enter_context(Cluster.of([command] * 6, *directives, name=name))
     cluster.form(3, {3: 0, 4: 1, 5: 2})
-    if sentinel:
-        _monitor(cluster, sentinel)
+    if has_sentinels:
+        start_sentinels(cluster, DOWN_AFTER, FAILOVER_TIMEOUT)
     return [Pair(cluster, shard) for shard in range(3)]
 
 
-def _kill_in_clusters(
-    servers: Commands, sentinel: list[str] | None, failovers: int
-) -> list[Measurement]:
+def _kill_in_clusters(servers: Commands, has_sentinels: bool, failovers: int) -> list[Measurement]:
     """Compare our cluster, with or without sentinels, with a Redis Cluster."""
     taken: tuple[list[float], list[float]] = [], []
     lost = [0, 0]
     with ExitStack() as stack:
-        ours = _start_cluster(stack, servers[0], "bench-ours", sentinel)
-        theirs = _start_cluster(stack, servers[1], "bench", None)
+        ours = _start_cluster(stack, servers[0], "bench-ours", has_sentinels)
+        theirs = _start_cluster(stack, servers[1], "bench", has_sentinels=False)
         for at in range(failovers):
             for kind, pairs in enumerate((ours, theirs)):
                 pair = pairs[at % 3]
@@ -148,5 +134,5 @@ def _kill_in_clusters(
                     pair.swap()
                     pair.await_recovery()
                     lost[kind] += writer.count_lost(pair.master)
-    target = max_ratio(1) if sentinel else max_difference(MAX_ELECTION_DELAY_SECONDS)
+    target = max_ratio(1) if has_sentinels else max_difference(MAX_ELECTION_DELAY_SECONDS)
     return _compare(taken, lost, target)

@@ -21,15 +21,14 @@ from bench.results import (
     max_ratio,
     max_value,
 )
-from bench.shards import TIMEOUT, Pair
+from bench.shards import TIMEOUT, Pair, start_sentinels
 from bench.writer import Writer
-from sentrio.testing import SENTINEL, Cluster, RouterProcess, Sentinels, ServerProcess, wait_until
+from sentrio.testing import Cluster, RouterProcess, Sentinels, ServerProcess, wait_until
 from sentrio.testing.outages import kill_all
 from sentrio.testing.programs import is_sentrio
 from tests.background import Background
 from tests.wire import Client
 
-SENTINELS: Final = 3
 WARM_UP_SECONDS: Final = 0.5  # of writes before each kill
 MAX_OUTAGE_TIMEOUTS: Final = 4  # then a cluster counts as down for good
 MAX_MEDIAN_MS: Final = 250
@@ -149,25 +148,14 @@ def _compare(title: str, ours: Outages, theirs: Outages) -> Table:
     return Table(title, rows)
 
 
-def _monitor(
-    group: Sentinels | Cluster, timeout_ms: int, command: Sequence[str] = SENTINEL, *directives: str
-) -> None:
-    group.monitor(
-        [command] * SENTINELS,
-        *directives,
-        down_after_ms=timeout_ms,
-        failover_timeout_ms=2 * timeout_ms,
-    )
-
-
 def _kill_masters(servers: Commands, timeout_ms: int, times: int) -> tuple[Outages, Outages]:
     """Kill masters with two replicas, whose clients ask the sentinels for their address."""
     results = Outages(), Outages()
     with ExitStack() as stack:
         ours = Sentinels.of([servers[0]] * 3, *DIRECTIVES, name="bench-ours", sync_replication=True)
-        _monitor(stack.enter_context(ours).form(), timeout_ms)
+        start_sentinels(stack.enter_context(ours).form(), timeout_ms, 2 * timeout_ms)
         theirs = Sentinels.of([servers[1]] * 3, *DIRECTIVES, name="bench")
-        _monitor(stack.enter_context(theirs).form(), timeout_ms, servers[1], "--sentinel")
+        start_sentinels(stack.enter_context(theirs).form(), timeout_ms, 2 * timeout_ms)
         for _ in range(times):
             for group, outages in zip((ours, theirs), results, strict=True):
                 old = group.master
@@ -203,7 +191,7 @@ def _start_cluster(stack: ExitStack, command: list[str], timeout_ms: int) -> lis
     cluster = Cluster.of([command] * 6, *directives, sync_replication=is_ours)
     stack.enter_context(cluster).form(3, {3: 0, 4: 1, 5: 2})
     if is_ours:
-        _monitor(cluster, timeout_ms)
+        start_sentinels(cluster, timeout_ms, 2 * timeout_ms)
     return [Pair(cluster, shard) for shard in range(3)]
 
 

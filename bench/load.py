@@ -30,7 +30,7 @@ from tests.wire import Client, Error
 
 NAMES: Final = ("bench-ours", "bench")
 KEYSPACE: Final = 100_000
-CALIBRATION: Final = 5_000
+CALIBRATION: Final = 1_000
 # The length of a slice, and the least for each client, which has to connect again for each.
 SLICE_SECONDS: Final = 0.15
 CLIENT_SECONDS: Final = 0.002

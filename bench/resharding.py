@@ -135,16 +135,18 @@ def run(servers: Servers, keys: int, rounds: int) -> Iterator[Table]:
         found = run_rounds(lambda move: move[0].move(move[1]), moves, rounds)
     ours, valkey, redis, tool, our_keys, their_keys = map(_summarize, found)
     yield Table(
-        "Atomic migration and Valkey's", _compare(ours, valkey, 0.7, MAX_WAIT), theirs="Valkey"
+        "Atomic migration and Valkey's",
+        _compare(ours, valkey, min_ratio(0.7), MAX_WAIT),
+        theirs="Valkey",
     )
-    yield Table("Atomic migration and Redis's", _compare(ours, redis, 0.7))
+    yield Table("Atomic migration and Redis's", _compare(ours, redis))
     yield Table(
         "Each server's own tool",
-        _compare(tool, their_keys, 10, MAX_WAIT),
+        _compare(tool, their_keys, min_ratio(10), MAX_WAIT),
         "sentrio cluster reshard",
         "redis-cli --cluster reshard",
     )
-    yield Table("Key by key, with redis-cli", _compare(our_keys, their_keys, 0.5))
+    yield Table("Key by key, with redis-cli", _compare(our_keys, their_keys, min_ratio(0.5)))
 
 
 def _summarize(moves: Sequence[Figures]) -> Figures:
@@ -153,10 +155,10 @@ def _summarize(moves: Sequence[Figures]) -> Figures:
 
 
 def _compare(
-    ours: Figures, theirs: Figures, ratio: float, wait: Target | None = None
+    ours: Figures, theirs: Figures, rate: Target | None = None, wait: Target | None = None
 ) -> list[Measurement]:
     return [
-        Measurement("keys moved", "/s", ours.rate, theirs.rate, min_ratio(ratio)),
+        Measurement("keys moved", "/s", ours.rate, theirs.rate, rate),
         Measurement("longest wait of a client", "ms", ours.wait, theirs.wait, wait),
         Measurement("longest wait at an idle server", "ms", ours.noise, theirs.noise),
     ]

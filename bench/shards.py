@@ -1,4 +1,4 @@
-"""The shards of clusters whose masters are killed."""
+"""The shards of clusters whose masters are killed, and their sentinels."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Final
 
 from sentrio.cluster.machine.slots import key_slot
 from sentrio.node.protocol.slots import SLOTS
-from sentrio.testing import Cluster
+from sentrio.testing import SENTINEL, Cluster, Sentinels
 
 TIMEOUT: Final = 120.0  # s; nodes that start at the same time share the cores
 
@@ -14,6 +14,20 @@ TIMEOUT: Final = 120.0  # s; nodes that start at the same time share the cores
 def find_key(shard: int) -> bytes:
     """Return a key of one of three shards."""
     return next(b"%d" % n for n in range(SLOTS) if key_slot(b"%d" % n) // (SLOTS // 3) == shard)
+
+
+def start_sentinels(
+    group: Sentinels | Cluster, down_after_ms: int, failover_timeout_ms: int
+) -> None:
+    """Monitor a group with three sentinels of the same kind as its nodes."""
+    node = group.nodes[0]
+    command, directives = (SENTINEL, []) if node.is_ours else (node.command, ["--sentinel"])
+    group.monitor(
+        [command] * 3,
+        *directives,
+        down_after_ms=down_after_ms,
+        failover_timeout_ms=failover_timeout_ms,
+    )
 
 
 class Pair:
