@@ -18,6 +18,7 @@ PUBLISHED: Final = {
     "slow-reads": "bench.slow_reads",
     "memory": "bench.memory",
     "fragmentation": "bench.fragmentation",
+    "restore": "bench.restore",
     "reshard": "bench.resharding",
 }
 MODULES: Final = PUBLISHED | {
@@ -28,7 +29,6 @@ MODULES: Final = PUBLISHED | {
     "idle": "bench.idle",
     "introspection": "bench.introspection",
     "replication": "bench.replication",
-    "restore": "bench.restore",
     "scripts": "bench.scripts",
     "stalls": "bench.stalls",
     "tls": "bench.tls",

@@ -138,7 +138,7 @@ class _Dataset:
 
 @benchmark(
     count_option("--keys", 2_000_000, 10_000, "Keys in the backup."),
-    rounds_option(3),
+    rounds_option(1),
     needs=["redis-cli"],
 )
 def run(servers: Servers, keys: int, rounds: int) -> Iterator[Table]:

@@ -159,11 +159,11 @@ def _describe_throughput(result: Result) -> Iterator[Block]:
     crowd, single = result["50 clients"], result["1 client"]["GET: median latency"]
     pipelined = result["50 clients, pipelines of 16"]["GET"]
     yield f"""
-        Under redis-benchmark with 50 clients, one node serves {_ours(crowd["GET"])} for GET, which
-        is {_ratio(crowd["GET"])} the rate of the faster of Redis and Valkey. With pipelines, it
-        serves {_ours(pipelined)} ({_ratio(pipelined)}). A single client gets its reply in
-        {_ours(single)}, compared with {_theirs(single)}. On few cores, redis-benchmark itself
-        limits these rates, so processor time is the better guide to capacity."""
+        Under redis-benchmark with 50 clients, one node serves {crowd["GET"].ours:,.0f} GETs per
+        second, which is {_ratio(crowd["GET"])} the rate of the faster of Redis and Valkey. With
+        pipelines, it serves {pipelined.ours:,.0f} ({_ratio(pipelined)}). A single client gets its
+        reply in {_ours(single)}, compared with {_theirs(single)}. On few cores, redis-benchmark
+        itself limits these rates, so processor time is the better guide to capacity."""
     rows = [
         replace(row, name=f"{row.name}, {table.title}")
         for table in result.tables
@@ -263,18 +263,38 @@ def _describe_fragmentation(result: Result) -> Iterator[Block]:
     yield _chart("fragmentation", title, resident, rows)
 
 
+def _describe_restore(result: Result) -> Iterator[Block]:
+    restoring, backup = (
+        result["Restoring, and mass insertion into Redis"],
+        result["Taking the backup"],
+    )
+    times = [row for row in restoring.rows if row.name.endswith(": time")]
+    plain, _, durable = times
+    yield f"""
+        [`sentrio cluster restore`](how-to/back-up-and-restore.md) verifies a backup of
+        {result.options["keys"]:,} small strings and loads it into three shards in {_ours(plain)},
+        or in {_ours(durable)} if they have synchronous replicas and append-only files. For
+        comparison, `redis-cli --pipe` writes the same keys into one Redis server without
+        persistence in {_theirs(plain)}. Taking the backup lasts {_ours(backup["time"])}, and pauses
+        writes for {_ours(backup["pause of writes"])}."""
+    names = ("strings", "mixed data", "strings, with replicas and AOF")
+    rows = [replace(row, name=name) for row, name in zip(times, names, strict=True)]
+    yield _chart("restore", "Time to load the keys (lower is better)", restoring, rows)
+
+
 def _describe_reshard(result: Result) -> Iterator[Block]:
     valkey, redis, tools, _ = result.tables
     rate, wait = valkey["keys moved"], valkey["longest wait of a client"]
     yield f"""
         Slots move atomically, while clients keep using their keys. Sentrio moves
-        {result.options["keys"]:,} small keys at {_ours(rate)}, Valkey at {_theirs(rate)}, and Redis
-        at {_theirs(redis[rate.name])}. Meanwhile, a client's slowest request takes {_ours(wait)} on
-        Sentrio, {_theirs(wait)} on Valkey, and {_theirs(redis[wait.name])} on Redis."""
+        {result.options["keys"]:,} small keys at {rate.ours:,.0f} keys per second, Valkey at
+        {rate.theirs:,.0f}, and Redis at {redis[rate.name].theirs:,.0f}. Meanwhile, a client's
+        slowest request takes {_ours(wait)} on Sentrio, {_theirs(wait)} on Valkey, and
+        {_theirs(redis[wait.name])} on Redis."""
     rows = [
-        replace(rate, name="atomic, and Valkey"),
-        replace(redis[rate.name], name="atomic, and Redis"),
-        replace(tools[rate.name], name="our tool, and redis-cli"),
+        replace(rate, name="atomic migration vs. Valkey"),
+        replace(redis[rate.name], name="atomic migration vs. Redis"),
+        replace(tools[rate.name], name="cluster reshard vs. redis-cli"),
     ]
     title = "Keys moved per second (higher is better)"
     yield _chart("reshard", title, replace(redis, theirs="Valkey or Redis"), rows)
@@ -290,6 +310,7 @@ SECTIONS: Final[dict[str, tuple[str, Callable[[Result], Iterator[Block]]]]] = {
     "slow-reads": ("Slow reads", _describe_slow_reads),
     "memory": ("Memory", _describe_memory),
     "fragmentation": ("Memory that comes back", _describe_fragmentation),
+    "restore": ("Backup and restore", _describe_restore),
     "reshard": ("Moving slots", _describe_reshard),
 }
 
