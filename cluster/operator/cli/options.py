@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import click
 
 from sentrio.help import CliCommand
-from sentrio.node.client.url import parse_address_or_url
 
 if TYPE_CHECKING:
+    from sentrio.node.client.address import Address
     from sentrio.node.system.network import Connector
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -40,7 +40,13 @@ class ParsedType(click.ParamType):  # type: ignore[type-arg]  # not generic befo
             self.fail(str(error), param, ctx)
 
 
-ADDRESS: Final = ParsedType("address", parse_address_or_url)
+def _parse_address(text: str) -> Address:
+    from sentrio.node.client.url import parse_address_or_url
+
+    return parse_address_or_url(text)
+
+
+ADDRESS: Final = ParsedType("address", _parse_address)
 DEFAULT_FOLDER: Final = Path("sentrio-cluster")
 """The folder of `sentrio up`."""
 

@@ -196,7 +196,8 @@ def form(
     "--ignore",
     type=click.Choice(RISKS),
     multiple=True,
-    help="Do not warn of this kind of risk. Can be repeated.",
+    metavar="RISK",
+    help=f"Do not warn about this kind of risk: {', '.join(RISKS)}. Can be repeated.",
 )
 @sentinel_option
 @common_options
