@@ -1,13 +1,10 @@
 """Forms the cluster of the nodes in NODES, and reconnects nodes whose addresses have changed.
 
-`form.py form` can be run at any time, in whatever state the nodes are:
+`form.py form` can be run at any time, in whatever state the nodes are. It waits for all of them,
+tells them each other's current addresses, and leaves the rest to `sentrio cluster form`, with
+$REPLICAS replicas for each master.
 
-- New nodes become a cluster (`sentrio cluster create`), with $REPLICAS replicas for each master.
-- Further nodes join an existing cluster. They become masters first, until the cluster has as many
-  as $REPLICAS implies, and get their share of the slots. The others become replicas.
-- If a cluster was restarted with other addresses, its nodes are told the new ones.
-
-`form.py rejoin HOST:PORT` does only the last of these, for one node. Nodes save the addresses of
+`form.py rejoin HOST:PORT` only tells one node the addresses. Nodes save the addresses of
 the others in nodes.conf. If all addresses change at once (`docker-compose down` and `up`), no
 node finds another one. CLUSTER MEET with the current address of a known node repairs that.
 """
@@ -30,7 +27,6 @@ from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.login import Credentials
 from sentrio.node.client.topology import NodeLine, parse_view
-from sentrio.node.protocol.slots import SLOTS
 
 STEP_TIMEOUT_SECONDS: Final = float(os.environ.get("FORM_LIMIT", "300"))
 """Seconds that each step may take."""
@@ -39,8 +35,6 @@ RETRY_DELAY_SECONDS: Final = 0.5
 MEET_INTERVAL_SECONDS: Final = 3.0
 """Seconds before CLUSTER MEET is sent again for the same node."""
 REPLY_TIMEOUT_SECONDS: Final = 5.0
-EXIT_REFUSED: Final = 4
-"""The exit code of `sentrio cluster` if it refused the request and changed nothing."""
 PASSWORD: Final = os.environ.get("PASSWORD", "")
 CREDENTIALS: Final = Credentials(password=PASSWORD)
 ANNOUNCE_IP: Final = os.environ.get("ANNOUNCE_IP", "")
@@ -190,11 +184,8 @@ class Reconnector:
         return next(filter(None, problems), "")
 
 
-def run_tool(*words: str, refusable: bool = False) -> bool:
-    """Run `sentrio cluster`. Return False if it refused the request and ``refusable`` is set.
-
-    Raises FormationError if it failed.
-    """
+def run_tool(*words: str) -> None:
+    """Run `sentrio cluster`. Raises FormationError if it failed."""
     command = [sys.executable, "-m", "sentrio", "cluster", *words, "--yes"]
     if TLS:
         command += ["--tls", "--cacert", f"{TLS}/ca.crt"]
@@ -202,54 +193,17 @@ def run_tool(*words: str, refusable: bool = False) -> bool:
     say("$ sentrio " + " ".join(command[3:]))
     environment = {**os.environ, "SENTRIO_AUTH": PASSWORD} if PASSWORD else dict(os.environ)
     code = subprocess.run(command, env=environment, check=False).returncode
-    if code == EXIT_REFUSED and refusable:
-        return False
     if code:
         raise FormationError(f"`sentrio cluster {words[0]}` failed with exit code {code}")
-    return True
-
-
-def own_lines(nodes: Sequence[ContainerNode]) -> list[NodeLine]:
-    """Return what each node reports about itself. Raises OSError."""
-    return [node.read_members()[node.id] for node in nodes]
-
-
-def grow(nodes: Sequence[ContainerNode], members: Sequence[ContainerNode], replicas: int) -> None:
-    """Add the nodes that are not in ``members`` to the cluster. Raises FormationError, OSError."""
-    # CLUSTER MEET accepts no host names.
-    entry = "{}:{}".format(*members[0].address)
-    masters = sum(line.is_master for line in own_lines(members))
-    wanted = len(nodes) // (replicas + 1)
-    for node in nodes:
-        if node in members:
-            continue
-        if masters < wanted:
-            masters += 1
-            run_tool("add-node", node.text, entry)
-        else:
-            run_tool("add-node", node.text, entry, "--replica")
-    if any(line.is_master and not line.slots for line in own_lines(nodes)):
-        run_tool("rebalance", entry, "--use-empty-masters")
 
 
 def form() -> None:
     """Form, grow or reconnect the cluster, as described above. Raises FormationError."""
     nodes = read_nodes()
-    replicas = int(os.environ.get("REPLICAS", "1"))
     for node in nodes:
         wait_for(lambda node=node: "" if node.read_members() else "no reply", node.text)  # type: ignore[misc]
     wait_for(Reconnector(nodes).reconnect_all, "the nodes to connect to each other")
-    members = [
-        node
-        for node in nodes
-        if len(node.read_members()) > 1 and int(node.fields()["cluster_slots_assigned"]) == SLOTS
-    ]
-    create = ["create", *(node.text for node in nodes), "--replicas", str(replicas)]
-    if 0 < len(members) < len(nodes):
-        grow(nodes, members, replicas)
-    elif not run_tool(*create, refusable=bool(members)):
-        # The cluster does not have the layout of a new one, because growing it was interrupted.
-        grow(nodes, members, replicas)
+    run_tool("form", *(node.text for node in nodes), "--replicas", os.environ.get("REPLICAS", "1"))
 
     def find_unready() -> str:
         states = {node.text: node.fields()["cluster_state"] for node in nodes}
