@@ -36,6 +36,7 @@ from tests.simulation.trace import Trace
 from tests.workload.platform import Broken, Contents, Program, compare_data
 from tests.workload.rounds import Workload, draw_deployment
 from tests.workload.sync_rounds import (
+    BackupWorkload,
     FailoverWorkload,
     KillWorkload,
     ShopWorkload,
@@ -222,6 +223,11 @@ def run_failovers(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]
 def run_shop(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
     """Like :func:`run_synchronous`, always in a cluster, whose slots move and routers die."""
     return run_workload(seed, echo, lambda on: ShopWorkload(draw_sync_deployment(on, seed, 1.0)))
+
+
+def run_backups(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
+    """Like :func:`run_shop`, with backups, each of which must show one instant of the shop."""
+    return run_workload(seed, echo, lambda on: BackupWorkload(draw_sync_deployment(on, seed, 1.0)))
 
 
 def run_kills(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:

@@ -15,6 +15,7 @@ import pytest
 
 from sentrio.cluster.machine.slot_moves import SlotMove, SlotMoves
 from sentrio.cluster.mode.bus_auth import BusAuthenticator
+from sentrio.cluster.operator.tool.backup.write_pause import WritePause
 from sentrio.cluster.router.recovery import Recovery
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.session import Session
@@ -49,6 +50,7 @@ runpy.run_module("tests.simulation", run_name="__main__", alter_sys=True)
 """
 # `tests/long seeds` runs thousands.
 SEEDS = {
+    "backups": 1,
     "cluster": 3,
     "cross-slot": 5,
     "everything": 3,
@@ -63,7 +65,7 @@ SEEDS = {
     "sync": 15,
 }
 FIRST_SEEDS = {"everything-sync": 22}  # a small deployment
-LONG_WORLDS = ("failovers", "kills", "shop")
+LONG_WORLDS = ("backups", "failovers", "kills", "shop")
 MAX_SEEDS = 150
 MAX_OUTPUT = 20_000
 
@@ -198,6 +200,13 @@ def test_the_workload_finds_a_router_that_resends_every_write(
     monkeypatch.setattr(Recovery, "_find_reply", lambda *_: None)
     with pytest.raises(Broken, match=r"twice|both get"):
         run_until_broken("kills")
+
+
+@pytest.mark.long
+def test_the_workload_finds_a_backup_without_a_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(WritePause, "run", lambda _, work: work())
+    with pytest.raises(Broken, match="a backup"):
+        run_until_broken("backups")
 
 
 @pytest.mark.long

@@ -13,6 +13,7 @@ from typing import Final, TextIO
 from tests.simulation.cluster import ClusterWorld
 from tests.simulation.cross_slot.world import CrossSlotWorld
 from tests.simulation.everything import (
+    run_backups,
     run_everything,
     run_failovers,
     run_kills,
@@ -29,6 +30,7 @@ from tests.simulation.trace import Trace
 World = Callable[[int, TextIO | None], tuple[Trace, dict[str, int]]]
 
 WORLDS: Final[dict[str, World]] = {
+    "backups": run_backups,
     "cluster": ClusterWorld.run_seed,
     "cross-slot": CrossSlotWorld.run_seed,
     "everything": run_everything,

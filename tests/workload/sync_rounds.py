@@ -19,6 +19,8 @@ from typing import ClassVar, Final
 import trio
 
 from sentrio.node.client.codec import Reply
+from tests.workload.backups import SOURCE as BACKUP
+from tests.workload.backups import BackupClient
 from tests.workload.clients import DONE, JOURNAL, LIBRARY, QUEUE, STREAM, Client
 from tests.workload.deployment import TAGS, NotYet, Shard
 from tests.workload.faults import Fault, Round
@@ -234,6 +236,29 @@ class ShopWorkload(SyncWorkload):
 
     def _draw_plan(self) -> list[list[str]]:
         return [*super()._draw_plan(), ["kill routers"]]
+
+
+class BackupWorkload(SyncWorkload):
+    """One run of a cluster, which is backed up again and again while it fails and its slots move."""
+
+    themes = ("interrupt moves", "")
+
+    def _make_shop_clients(self, shop: Shop) -> list[ShopClient]:
+        operator = BackupClient(
+            f"backup{self.counts['rounds']}",
+            self._deployment,
+            self._ledger,
+            self._requests,
+            shop,
+            router=None,
+            timeout=self._platform.timeout,
+        )
+        return [*super()._make_shop_clients(shop), operator]
+
+    async def _check_shop(self, shop: Shop, *, has_lost: bool) -> None:
+        await super()._check_shop(shop, has_lost=has_lost)
+        backups = [order for order in shop.history if order.source == BACKUP]
+        self.counts.update(f"backups {order.outcome.value}" for order in backups)
 
 
 class KillWorkload(SyncWorkload):

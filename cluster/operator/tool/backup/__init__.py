@@ -2,10 +2,10 @@
 
 A backup is a folder with one RDB file per shard, the users, and a :mod:`.manifest`.
 
-:mod:`.saving` takes one. It pauses writes on all masters (:mod:`.write_pause`), has each of them
-fork (:mod:`.snapshot`), and lets writes continue while the children send their data. Every fork
-happens while every master is paused, so the files show one instant. An attempt that cannot prove
-this is discarded.
+:mod:`.saving` takes one. :mod:`.instant` pauses writes on all masters (:mod:`.write_pause`), has
+each of them fork (:mod:`.snapshot`), and lets writes continue while the children send their data.
+Every fork happens while every master is paused, so the files show one instant. An attempt that
+cannot prove this is discarded.
 
 :mod:`.restoring` loads one. It first reads all files to the end (:mod:`.verification`). It then
 reads them again, turns their records into ordinary commands (:mod:`.batching`), and sends these to

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import datetime as dt
+import hashlib
 import json
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -15,7 +17,8 @@ import trio
 from sentrio.cluster.operator.cli.display import Display, format_seconds
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.tool.backup.attempts import Unavailable, gather, retry
+from sentrio.cluster.operator.tool.backup.attempts import gather, retry
+from sentrio.cluster.operator.tool.backup.instant import Snapshotter
 from sentrio.cluster.operator.tool.backup.manifest import (
     FILE_MODE,
     MANIFEST_NAME,
@@ -25,24 +28,16 @@ from sentrio.cluster.operator.tool.backup.manifest import (
     Manifest,
     ShardEntry,
 )
-from sentrio.cluster.operator.tool.backup.servers import Master, Servers
+from sentrio.cluster.operator.tool.backup.servers import Servers
 from sentrio.cluster.operator.tool.backup.snapshot import Snapshot
 from sentrio.cluster.operator.tool.backup.users import collect_users, format_users
-from sentrio.cluster.operator.tool.backup.write_pause import WritePause
 from sentrio.node.client.errors import Unreachable
-from sentrio.node.client.info import parse_info
-from sentrio.node.client.topology import parse_view
-from sentrio.node.system.files import SYSTEM_FILES
+from sentrio.node.system.files import SYSTEM_FILES, FileWriter
 from sentrio.node.system.replacement import replace_file
 
 FOLDER_MODE: Final = 0o700
-COOLDOWN_FACTOR: Final = 5
-"""After a pause, writes continue at least this many times as long before the next one."""
-# A server has one child at a time. These fields of INFO say what keeps it from forking another.
-CHILDREN: Final = {
-    "rdb_bgsave_in_progress": "writing another snapshot",
-    "aof_rewrite_in_progress": "rewriting its append-only file",
-}
+SYNC_INTERVAL_BYTES: Final = 8 << 20
+PARTIAL_SUFFIX: Final = ".part"
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,9 +58,9 @@ async def back_up(pool: NodePool, request: BackupRequest, display: Display) -> d
     """
     folder = request.folder
     servers = await Servers.connect(pool)
-    backup = _Backup(servers, request, display)
+    snapshotter = Snapshotter(servers, request.max_pause)
     _refuse_earlier_backup(folder)
-    masters = await retry(backup.find_masters, request.stall_timeout, display)
+    masters = await retry(snapshotter.find_masters, request.stall_timeout, display)
     rows = [
         [master.name, master.slots.bit_count(), master.keys, SHARD_NAME.format(number)]
         for number, master in enumerate(masters, 1)
@@ -77,19 +72,20 @@ async def back_up(pool: NodePool, request: BackupRequest, display: Display) -> d
         return {"folder": str(folder), "done": False}
     began = trio.current_time()
     with _claim(folder):
-        manifest = await retry(backup.attempt, request.stall_timeout, display)
+        attempt = partial(_attempt, pool, snapshotter, request, display)
+        manifest = await retry(attempt, request.stall_timeout, display)
     seconds = trio.current_time() - began
     size = sum(shard.file.size for shard in manifest.shards)
     summary = f"Saved {size} bytes as of {manifest.created} in {format_seconds(seconds)}"
     if servers.is_cluster:
-        summary += f". Writes were paused for {format_seconds(backup.paused_seconds)}."
+        summary += f". Writes were paused for {format_seconds(snapshotter.paused_seconds)}."
     display.good(summary)
     return {
         "folder": str(folder),
         "done": True,
         "bytes": size,
         "seconds": round(seconds, 3),
-        "paused_seconds": round(backup.paused_seconds, 3),
+        "paused_seconds": round(snapshotter.paused_seconds, 3),
         "manifest": manifest.as_json(),
     }
 
@@ -123,114 +119,50 @@ def _claim(folder: Path) -> Iterator[None]:
         SYSTEM_FILES.close(descriptor)
 
 
-class _Backup:
-    """The attempts at one backup. ``paused_seconds`` is the length of the last one's pause."""
-
-    def __init__(self, servers: Servers, request: BackupRequest, display: Display) -> None:
-        self.paused_seconds = 0.0
-        self._servers = servers
-        self._pool = servers.pool
-        self._request = request
-        self._display = display
-        self._next_pause_at = trio.current_time()
-
-    async def find_masters(self) -> list[Master]:
-        """Return the masters that may have keys."""
-        found = [each for each in await self._servers.find_masters() if each.slots | each.importing]
-        if not found:
-            raise Refused(f"The cluster of {self._pool.entry} has no slots, and so no data.")
-        return found
-
-    async def attempt(self) -> Manifest:
-        """Take the whole backup, or leave no file of it."""
-        await trio.sleep_until(self._next_pause_at)
-        folder = self._request.folder
-        masters = await self.find_masters()
-        users = None
-        if self._request.with_users:
-            users = format_users(await collect_users(self._pool, masters, self._display))
-        with ExitStack() as stack:
-            snapshots = [
-                stack.enter_context(
-                    closing(Snapshot(self._pool, master, folder / SHARD_NAME.format(number)))
-                )
-                for number, master in enumerate(masters, 1)
-            ]
-            await gather(Snapshot.prepare, snapshots)
-            if self._servers.is_cluster:
-                await self._fork_together(snapshots)
-            else:
-                await self._fork_alone(snapshots[0])
+async def _attempt(
+    pool: NodePool, snapshotter: Snapshotter, request: BackupRequest, display: Display
+) -> Manifest:
+    """Take the whole backup, or leave no file of it."""
+    folder = request.folder
+    masters = await snapshotter.find_masters()
+    users = None
+    if request.with_users:
+        users = format_users(await collect_users(pool, masters, display))
+    paths = [folder / SHARD_NAME.format(number + 1) for number in range(len(masters))]
+    try:
+        async with snapshotter.fork(masters) as snapshots:
             created = dt.datetime.now(dt.UTC).isoformat(timespec="seconds")
-            shards = await gather(self._download, snapshots)
-            for snapshot in snapshots:
-                snapshot.publish()
-        if users is not None:
-            replace_file(str(folder / USERS_NAME), users, FILE_MODE)
-        manifest = Manifest(created, shards, FileEntry.of(USERS_NAME, users) if users else None)
-        SYSTEM_FILES.sync_folder(str(folder))  # The manifest must not reach the disk first.
-        content = json.dumps(manifest.as_json(), indent=2) + "\n"
-        replace_file(str(folder / MANIFEST_NAME), content.encode(), FILE_MODE)
-        return manifest
+            pairs = zip(snapshots, paths, strict=True)
+            shards = await gather(lambda pair: _download(*pair, display), pairs)
+        for path in paths:
+            SYSTEM_FILES.rename(f"{path}{PARTIAL_SUFFIX}", str(path))
+    finally:
+        for path in paths:
+            with suppress(OSError):
+                SYSTEM_FILES.remove(f"{path}{PARTIAL_SUFFIX}")
+    if users is not None:
+        replace_file(str(folder / USERS_NAME), users, FILE_MODE)
+    manifest = Manifest(created, shards, FileEntry.of(USERS_NAME, users) if users else None)
+    SYSTEM_FILES.sync_folder(str(folder))  # The manifest must not reach the disk first.
+    content = json.dumps(manifest.as_json(), indent=2) + "\n"
+    replace_file(str(folder / MANIFEST_NAME), content.encode(), FILE_MODE)
+    return manifest
 
-    async def _fork_alone(self, snapshot: Snapshot) -> None:
-        """Have a single server fork, which needs no pause."""
-        async with self._pool.connected(snapshot.master.address) as connection:
-            await connection.connect()
-            await snapshot.fork()
-            # Under synchronous replication, the reply to a read waits until all earlier writes are
-            # committed. A master that has been replaced meanwhile refuses it.
-            await connection.call("DBSIZE")
 
-    async def _fork_together(self, snapshots: Sequence[Snapshot]) -> None:
-        """Have all masters fork while writes are paused."""
-        masters = [snapshot.master for snapshot in snapshots]
-
-        async def fork() -> None:
-            offsets = await gather(self._check_ready, masters)
-            forked_at = await gather(Snapshot.fork, snapshots)
-            for master, offset, forked in zip(masters, offsets, forked_at, strict=True):
-                if forked < offset:
-                    raise Unavailable(f"{master.name} has offered a snapshot from before the pause")
-            await gather(self._check_slots, masters)
-
-        await gather(self._check_ready, masters)  # A pause in vain would still hold up clients.
-        pause = WritePause(self._pool, masters, self._request.max_pause)
-        try:
-            await pause.run(fork)
-        finally:
-            self.paused_seconds = pause.seconds
-            self._next_pause_at = trio.current_time() + COOLDOWN_FACTOR * pause.seconds
-
-    async def _check_ready(self, master: Master) -> int:
-        """Raise Unavailable unless a master can fork at once. Return its replication offset."""
-        assert master.member is not None
-        await self._check_slots(master)
-        if any(job.is_active for job in await self._pool.list_jobs(master.member)):
-            raise Unavailable(f"{master.name} is moving slots")
-        sections = [["INFO", "persistence"], ["INFO", "replication"]]
-        persistence, replication = await self._pool.pipeline(master.address, sections)
-        for field, activity in CHILDREN.items():
-            if parse_info(persistence).get(field) == "1":
-                raise Unavailable(f"{master.name} is {activity}")
-        return int(parse_info(replication)["master_repl_offset"])
-
-    async def _check_slots(self, master: Master) -> None:
-        """Raise Unavailable unless a master's slots are still those that the manifest will list."""
-        assert master.member is not None
-        before = master.member.me
-        now = parse_view(await self._pool.call(master.address, "CLUSTER", "NODES")).own
-        if (now.slots, now.importing, now.migrating) != (
-            before.slots,
-            before.importing,
-            before.migrating,
-        ):
-            raise Unavailable(f"The slots of {master.name} are changing")
-
-    async def _download(self, snapshot: Snapshot) -> ShardEntry:
-        master = snapshot.master
-        file = await snapshot.download()
-        self._display.say(f"{file.name}: {file.size} bytes from {master.name}")
-        return ShardEntry(
-            file, master.slots, master.importing, master.keys, str(master.address), master.product
-        )
+async def _download(snapshot: Snapshot, path: Path, display: Display) -> ShardEntry:
+    """Write a snapshot to disk under a temporary name, and return its entry for the manifest."""
+    master = snapshot.master
+    sink = FileWriter(SYSTEM_FILES, f"{path}{PARTIAL_SUFFIX}", SYNC_INTERVAL_BYTES, FILE_MODE)
+    digest = hashlib.sha256()
+    try:
+        while data := await snapshot.read():
+            digest.update(data)
+            await trio.to_thread.run_sync(sink.write, data)
+        await trio.to_thread.run_sync(sink.finish)
+    finally:
+        sink.abandon()
+    file = FileEntry(path.name, sink.size, digest.hexdigest())
+    display.say(f"{file.name}: {file.size} bytes from {master.name}")
+    return ShardEntry(
+        file, master.slots, master.importing, master.keys, str(master.address), master.product
+    )

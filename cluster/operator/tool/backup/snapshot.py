@@ -2,42 +2,33 @@
 
 from __future__ import annotations
 
-import hashlib
-from contextlib import suppress
-from pathlib import Path
 from typing import Final
-
-import trio
 
 from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.backup.attempts import Unavailable
-from sentrio.cluster.operator.tool.backup.manifest import FILE_MODE, FileEntry
 from sentrio.cluster.operator.tool.backup.servers import Master
 from sentrio.node.client.codec import Request
 from sentrio.node.rdb.format import END, MAGIC, VALKEY_MAGIC
 from sentrio.node.replication.payload import Payload, PayloadError
-from sentrio.node.system.files import SYSTEM_FILES, FileWriter
 
-WRITE_BYTES: Final = 1 << 20
-SYNC_INTERVAL_BYTES: Final = 8 << 20
+CHUNK_BYTES: Final = 1 << 20
 MAX_SILENCE_SECONDS: Final = 60.0  # the default of `repl-timeout`
 TRAILER_BYTES: Final = 9  # the opcode END and the checksum
 
 
 class Snapshot:
-    """One master's snapshot on its way to ``path``. Call the methods in their order.
+    """One master's snapshot. Call the methods in their order.
 
-    The file has a temporary name until :meth:`publish`. Methods raise Unavailable and Unreachable
-    if another attempt may succeed, Failed if not, and OSError for the file.
+    They raise Unavailable and Unreachable if another attempt may succeed, and Failed if not.
     """
 
-    def __init__(self, pool: NodePool, master: Master, path: Path) -> None:
+    def __init__(self, pool: NodePool, master: Master) -> None:
         self.master = master
         self._connection = pool.open(master.address, pool.timeout)
-        self._path = path
-        self._partial = f"{path}.part"
         self._received = b""  # what has arrived after the reply to PSYNC
+        self._payload = Payload()
+        self._head = self._tail = b""  # of the file so far
 
     async def prepare(self) -> None:
         """Connect, and ask for the data without the replication stream."""
@@ -66,46 +57,24 @@ class Snapshot:
         kind = Failed if text.startswith(("-NOPERM", "-NOAUTH", "-ERR")) else Unavailable
         raise kind(f"{self.master.name} refuses PSYNC: {text.removeprefix('-')}")
 
-    async def download(self) -> FileEntry:
-        """Write the snapshot to disk, and return its entry for the manifest."""
-        sink = FileWriter(SYSTEM_FILES, self._partial, SYNC_INTERVAL_BYTES, FILE_MODE)
-        digest = hashlib.sha256()
-        payload = Payload()
-        head = tail = b""
-        try:
-            while not payload.complete:
-                data = await self._read(payload)
-                head = head or data[: len(VALKEY_MAGIC)]
-                tail = (tail + data[-TRAILER_BYTES:])[-TRAILER_BYTES:]
-                digest.update(data)
-                await trio.to_thread.run_sync(sink.write, data)
-            await trio.to_thread.run_sync(sink.finish)
-        finally:
-            sink.abandon()
-        if not head.startswith((MAGIC, VALKEY_MAGIC)) or tail[0] != END:
-            raise Failed(f"{self.master.name} did not send an RDB file")
-        return FileEntry(self._path.name, sink.size, digest.hexdigest())
-
-    def publish(self) -> None:
-        """Give the file its name."""
-        SYSTEM_FILES.rename(self._partial, str(self._path))
-
-    def close(self) -> None:
-        """Disconnect, and delete the file unless it was published."""
-        self._connection.close()
-        with suppress(OSError):
-            SYSTEM_FILES.remove(self._partial)
-
-    async def _read(self, payload: Payload) -> bytes:
-        """Return about WRITE_BYTES of the snapshot, or its rest."""
+    async def read(self) -> bytes:
+        """Return about CHUNK_BYTES of the RDB file, or its rest. After that, return no bytes."""
         data = bytearray()
-        while len(data) < WRITE_BYTES and not payload.complete:
+        while len(data) < CHUNK_BYTES and not self._payload.complete:
             received, self._received = self._received or await self._receive(), b""
             try:
-                data += payload.feed(received)
+                data += self._payload.feed(received)
             except PayloadError as error:
                 raise Unavailable(f"{self.master.name}: {error}") from None
+        self._head = self._head or bytes(data[: len(VALKEY_MAGIC)])
+        self._tail = (self._tail + data[-TRAILER_BYTES:])[-TRAILER_BYTES:]
+        if not data and (not self._head.startswith((MAGIC, VALKEY_MAGIC)) or self._tail[0] != END):
+            raise Failed(f"{self.master.name} did not send an RDB file")
         return bytes(data)
+
+    def close(self) -> None:
+        """Disconnect."""
+        self._connection.close()
 
     async def _receive(self) -> bytes:
         return await self._connection.receive(extra_timeout=MAX_SILENCE_SECONDS)
