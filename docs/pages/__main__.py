@@ -5,9 +5,21 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from docs.pages import command_line, commands, compatibility, configuration, metrics, python_api
+from bench.results import PUBLISHED_RUN, Run
+from docs.pages import (
+    command_line,
+    commands,
+    compatibility,
+    configuration,
+    metrics,
+    performance,
+    python_api,
+)
 
-for page in (command_line, commands, compatibility, configuration, metrics, python_api):
-    target = Path(__file__).resolve().parents[1] / page.NAME
-    target.write_text(page.write(), encoding="utf-8")
+pages = (command_line, commands, compatibility, configuration, metrics, python_api)
+files = {page.NAME: page.write() for page in pages}
+for name, text in (files | performance.write_files(Run.load(PUBLISHED_RUN))).items():
+    target = Path(__file__).resolve().parents[1] / name
+    target.parent.mkdir(exist_ok=True)
+    target.write_text(text, encoding="utf-8")
     sys.stdout.write(f"{target}\n")

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 from bench.results import Measurement, Result, Run, Table, format_quantity, format_ratio
 from docs.pages.charts import draw_bars, draw_ratios
+from docs.pages.markdown import format_table
 
 NAME: Final = "performance.md"
 IMAGES: Final = "images/performance"
@@ -254,7 +255,7 @@ def _describe_fragmentation(result: Result) -> Iterator[Block]:
     resident = result["Resident memory"]
     peak, end = (resident[f"nine tenths deleted: {when}"] for when in ("peak", "afterwards"))
     yield f"""
-        Sentrio defragments by default, and [returns freed memory](how-to/memory.md) to the
+        Sentrio defragments by default, and [returns freed memory](reference/memory.md) to the
         operating system. When nine of every ten keys are deleted, its resident memory falls from
         {_ours(peak)} to {_ours(end)}. That of Redis, with `activedefrag` switched on and the same
         thresholds, falls from {_theirs(peak)} to {_theirs(end)}."""
@@ -346,9 +347,8 @@ def _format_row(row: Measurement) -> list[str]:
 
 
 def _format_table(headings: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
-    lines = [headings, ["---", *["---:"] * (len(headings) - 1)]]
-    lines += [[re.sub(r"([*_])", r"\\\1", name), *rest] for name, *rest in rows]
-    return "\n".join(f"| {' | '.join(line)} |" for line in lines)
+    escaped = [[re.sub(r"([*_])", r"\\\1", name), *rest] for name, *rest in rows]
+    return format_table(headings, escaped, is_numeric=True).rstrip()
 
 
 def _format_block(block: Block) -> str:

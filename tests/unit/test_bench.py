@@ -14,6 +14,7 @@ import pytest
 import bench.results
 from bench.registry import MODULES, PUBLISHED, load_benchmark
 from bench.results import (
+    PUBLISHED_RUN,
     Measurement,
     Result,
     Run,
@@ -114,3 +115,10 @@ def test_page_admits_a_failed_benchmark() -> None:
     assert "`No server.`" in visible
     assert "| Outages: two masters | 300 ms | never |  | ≤ 250 ms |" in visible
     assert "./run bench failover --kills 3" in collapsed
+
+
+def test_page_and_charts_are_fresh() -> None:
+    docs = PUBLISHED_RUN.parent
+    paths = [docs / performance.NAME, *(docs / performance.IMAGES).iterdir()]
+    found = {str(path.relative_to(docs)): path.read_text(encoding="utf-8") for path in paths}
+    assert found == performance.write_files(Run.load(PUBLISHED_RUN)), "run python -m docs.pages"
