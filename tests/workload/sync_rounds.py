@@ -239,7 +239,7 @@ class ShopWorkload(SyncWorkload):
 
 
 class BackupWorkload(SyncWorkload):
-    """One run of a cluster, which is backed up again and again while it fails and its slots move."""
+    """One run of a cluster that is backed up again and again while it fails and slots move."""
 
     themes = ("interrupt moves", "")
 
