@@ -206,10 +206,10 @@ def sentinel(arguments: tuple[str, ...]) -> NoReturn:
 )
 @click.option("-v", "--version", is_flag=True, help="Show the version and exit.")
 def router(arguments: tuple[str, ...]) -> NoReturn:
-    """Serve a whole cluster to clients that know of one server only.
+    """Serve a whole cluster to clients as if it were one server.
 
-    The cluster may consist of Sentrio's, Redis's or Valkey's nodes. Options are configuration
-    directives, written as --name value. What works is in docs/reference/router.md.
+    The nodes may run Sentrio, Redis or Valkey. Options are configuration directives, written as
+    --name value. See docs/reference/router.md for what is supported.
     """
     from sentrio.programs import run_router  # see the docstring of the module
 

@@ -45,7 +45,7 @@ CLUSTER: Final[list[Directive]] = [
         15000,
         0,
         INT64_MAX,
-        "Milliseconds without an answer after which a node is considered to have failed.",
+        "Milliseconds without an answer after which a node is considered failed.",
     ),
     Integer(
         "cluster-ping-interval",
@@ -66,15 +66,15 @@ CLUSTER: Final[list[Directive]] = [
     Text(
         "cluster-secret",
         "",
-        "Secret that a node must know to use the cluster bus, which is then encrypted. Nodes of "
-        "Redis and Valkey cannot join.",
+        "Secret that a node must know to use the cluster bus, which is then encrypted. Redis and "
+        "Valkey nodes cannot join.",
         sensitive=True,
         absent_if_empty=True,
     ),
     Text(
         "cluster-previous-secret",
         "",
-        "A second secret that is valid beside `cluster-secret`, while that is being changed.",
+        "A second secret to accept while `cluster-secret` is being rotated.",
         sensitive=True,
         absent_if_empty=True,
     ),
@@ -96,7 +96,7 @@ CLUSTER: Final[list[Directive]] = [
         1,
         0,
         INT_MAX,
-        "Minimum number of replicas that a master keeps; only further ones migrate.",
+        "Minimum number of replicas that a master keeps; only extra ones migrate.",
     ),
     Bool(
         "cluster-allow-replica-migration", True, "Let replicas migrate to masters without replicas."
@@ -124,7 +124,7 @@ CLUSTER: Final[list[Directive]] = [
         60,
         0,
         INT_MAX,
-        "Seconds for which gossip about a node is ignored after CLUSTER FORGET.",
+        "How many seconds to ignore gossip about a node after CLUSTER FORGET.",
     ),
     Bool("cluster-allow-reads-when-down", False, "Serve reads while the cluster is down."),
     Bool(
@@ -151,22 +151,22 @@ CLUSTER: Final[list[Directive]] = [
         1000,
         0,
         INT_MAX,
-        "Number of ended slot migrations that CLUSTER GETSLOTMIGRATIONS shows.",
+        "Number of finished slot migrations that CLUSTER GETSLOTMIGRATIONS shows.",
     ),
     Memory(
         "slot-migration-max-failover-repl-bytes",
         0,
         -1,
         INT64_MAX,
-        "Writes to migrating slots are postponed once at most so many bytes of changes have yet to "
-        "be sent to the target; -1 for no limit.",
+        "Pause writes to migrating slots once the target is at most this many bytes behind; -1 "
+        "for no limit.",
     ),
     Memory(
         "cluster-transaction-max-bytes",
         64 * 1024 * 1024,
         1024,
         INT64_MAX,
-        "Limit for one transaction over several slots at this node: its commands, and the values "
+        "Size limit for one cross-slot transaction on this node: its commands, and the values "
         "that it copies or fetches.",
     ),
     Text(
@@ -182,21 +182,22 @@ CLUSTER: Final[list[Directive]] = [
     ClientRoutes(
         "cluster-announce-for",
         (),
-        "Address at which clients from a network reach this node: `CIDR ENDPOINT PORT [TLS-PORT]`, "
-        "where `*` is the node's own address or port. The most specific network counts.",
+        "Address at which clients from a network reach this node: `CIDR ENDPOINT PORT "
+        "[TLS-PORT]`, where `*` is the node's own address or port. The most specific network "
+        "wins.",
         multiple=True,
     ),
     Text(
         "cluster-announce-client-ipv4",
         "",
-        "Address to announce to clients that use IPv4, instead of that for other nodes.",
+        "Address to announce to clients that use IPv4, if it differs from the one for other nodes.",
         absent_if_empty=True,
         check=check_client_ipv4,
     ),
     Text(
         "cluster-announce-client-ipv6",
         "",
-        "Address to announce to clients that use IPv6, instead of that for other nodes.",
+        "Address to announce to clients that use IPv6, if it differs from the one for other nodes.",
         absent_if_empty=True,
         check=check_client_ipv6,
     ),
@@ -205,14 +206,14 @@ CLUSTER: Final[list[Directive]] = [
         0,
         0,
         MAX_PORT,
-        "Port to announce to clients, instead of that for other nodes.",
+        "Port to announce to clients, if it differs from the one for other nodes.",
     ),
     Integer(
         "cluster-announce-client-tls-port",
         0,
         0,
         MAX_PORT,
-        "TLS port to announce to clients, instead of that for other nodes.",
+        "TLS port to announce to clients, if it differs from the one for other nodes.",
     ),
     Text(
         "cluster-announce-hostname",

@@ -64,8 +64,8 @@ NETWORK: Final[list[Directive]] = [
     Addresses(
         "bind",
         ("*", "-::*"),
-        "Addresses to listen on. An address that starts with `-` may be unavailable; `*` and `::*` "
-        "are all addresses of a family; an empty one means no address.",
+        "Addresses to listen on. An address that starts with `-` may be unavailable; `*` and "
+        "`::*` mean all IPv4 and all IPv6 addresses; an empty string means none.",
         multiple=True,
     ),
     Integer("port", 6379, 0, MAX_PORT, "TCP port to listen on; 0 for none."),
@@ -87,7 +87,7 @@ NETWORK: Final[list[Directive]] = [
     Text(
         "unixsocketgroup",
         "",
-        "Group that owns the Unix socket; empty for that of the process.",
+        "Group that owns the Unix socket; empty for the process's group.",
         mutable=False,
         absent_if_empty=True,
     ),
@@ -121,35 +121,35 @@ NETWORK: Final[list[Directive]] = [
         0,
         0,
         1000,
-        "Microseconds for which the server polls for the next request before it sleeps, while "
-        "requests follow each other that fast; 0 for never. A server that works more than it "
-        "waits, and has a core to itself, polls up to six times as long, but at most 1 ms. That "
-        "serves fast clients sooner, and takes more processor time. Try 50. Only on Linux.",
+        "How many microseconds to poll for the next request before sleeping, as long as requests "
+        "keep arriving that fast; 0 for never. A server that works more than it waits, and has a "
+        "core to itself, polls up to six times as long, but at most 1 ms. That serves fast "
+        "clients sooner, and takes more processor time. Try 50. Only on Linux.",
     ),
     Integer(
         "slow-read-threshold",
         10000,
         -1,
         INT_MAX,
-        "Estimated microseconds from which a forked child executes a read, such as KEYS, while "
-        "other clients are served; -1 for never.",
+        "A read estimated to take at least this many microseconds, such as KEYS, runs in a forked "
+        "child while other clients are served; -1 for never.",
     ),
     Integer(
         "slow-read-max-children",
         4,
         1,
         64,
-        "Slow reads that are executed at the same time. Further ones wait.",
+        "Maximum number of concurrent slow reads. The rest wait.",
     ),
     Memory(
         "slow-read-max-memory",
         0,
         0,
         INT64_MAX,
-        "Bytes that all slow reads may take, beyond which the largest is ended; 0 for half of the "
-        "memory that the machine or the container has.",
+        "Memory limit for all slow reads together, above which the largest is aborted; 0 for half "
+        "of the machine's or container's memory.",
     ),
-    Integer("maxclients", 10000, 1, UINT_MAX, "Clients that may be connected at the same time."),
+    Integer("maxclients", 10000, 1, UINT_MAX, "Maximum number of connected clients."),
     Bool(
         "protected-mode",
         True,
@@ -160,15 +160,15 @@ NETWORK: Final[list[Directive]] = [
         512 * 1024 * 1024,
         1024 * 1024,
         INT64_MAX,
-        "Largest size of an argument that a client may send.",
+        "Maximum size of an argument that a client may send.",
     ),
     Memory(
         "client-query-buffer-limit",
         1024 * 1024 * 1024,
         1024 * 1024,
         INT64_MAX,
-        "Bytes that a client may have sent but are not executed yet, including commands queued by "
-        "MULTI; a client above the limit is disconnected.",
+        "Limit on a client's unexecuted input, including commands queued by MULTI; a client above "
+        "the limit is disconnected.",
     ),
     OutputBufferLimits(
         "client-output-buffer-limit",
@@ -187,8 +187,8 @@ NETWORK: Final[list[Directive]] = [
         1_000_000,
         0,
         INT64_MAX,
-        "Keys that are remembered for client-side caching. Above that, random ones are removed "
-        "from the clients' caches; 0 for no limit.",
+        "Maximum number of keys tracked for client-side caching. Beyond it, random keys are "
+        "invalidated; 0 for no limit.",
     ),
 ]
 
@@ -241,8 +241,8 @@ PROCESS: Final[list[Directive]] = [
     Directory(
         "dir",
         "",
-        "Working directory, which contains all files that are named without a folder. Takes effect "
-        "at once: relative paths of later `include` lines start there.",
+        "Working directory, where files with relative paths are kept. Takes effect at once: "
+        "relative paths of later `include` lines start there.",
         protected=True,
         deny_loading=True,
     ),
@@ -264,7 +264,7 @@ PROCESS: Final[list[Directive]] = [
     Text(
         "proc-title-template",
         "{title} {listen-addr} {server-mode}",
-        "Template of the title that `ps` and `top` show; further variables are {port}, {tls-port}, "
+        "Template of the title that `ps` and `top` show; other variables are {port}, {tls-port}, "
         "{unixsocket} and {config-file}.",
         check=check_title_template,
     ),
@@ -297,7 +297,7 @@ PROCESS: Final[list[Directive]] = [
         16,
         1,
         INT_MAX,
-        "Number of databases; SELECT accepts 0 to this number less one.",
+        "Number of databases; SELECT accepts 0 to this number minus one.",
         mutable=False,
     ),
     Integer(
@@ -313,20 +313,20 @@ PROCESS: Final[list[Directive]] = [
         "shutdown-on-sigint",
         "default",
         SHUTDOWN_FLAGS,
-        "Options of the SHUTDOWN that SIGINT triggers.",
+        "Options for the SHUTDOWN that SIGINT triggers.",
         check=check_shutdown_flags,
     ),
     Flags(
         "shutdown-on-sigterm",
         "default",
         SHUTDOWN_FLAGS,
-        "Options of the SHUTDOWN that SIGTERM triggers.",
+        "Options for the SHUTDOWN that SIGTERM triggers.",
         check=check_shutdown_flags,
     ),
 ]
 
 LOGGING: Final[list[Directive]] = [
-    Enum("loglevel", "notice", LOG_LEVELS, "Lowest level of the messages that are logged."),
+    Enum("loglevel", "notice", LOG_LEVELS, "Minimum level of logged messages."),
     Text(
         "logfile",
         "",
@@ -351,7 +351,7 @@ LOGGING: Final[list[Directive]] = [
     Bool(
         "always-show-logo",
         False,
-        "Print the banner at the start even if the log is not a terminal.",
+        "Print the banner at startup even if the log is not a terminal.",
         mutable=False,
     ),
 ]
@@ -362,8 +362,7 @@ MONITORING: Final[list[Directive]] = [
         5000,
         0,
         INT64_MAX,
-        "Milliseconds after which a running script makes the server reply BUSY to requests, which "
-        "wait until then; 0: never.",
+        "How many milliseconds a script may run before waiting requests get BUSY; 0 for no limit.",
         aliases=("lua-time-limit",),
     ),
     Integer(
@@ -371,7 +370,7 @@ MONITORING: Final[list[Directive]] = [
         10000,
         -1,
         INT64_MAX,
-        "Microseconds of execution from which a command is recorded in SLOWLOG; 0 for all, -1 for "
+        "Record commands that take at least this many microseconds in SLOWLOG; 0 for all, -1 for "
         "none.",
         aliases=("commandlog-execution-slower-than",),
     ),
@@ -402,7 +401,7 @@ MONITORING: Final[list[Directive]] = [
         1024 * 1024,
         -1,
         INT64_MAX,
-        "Bytes of a request from which it is recorded in COMMANDLOG; 0 for all, -1 for none. Below "
+        "Record requests of at least this many bytes in COMMANDLOG; 0 for all, -1 for none. Below "
         "64 KB, every command takes a little longer.",
     ),
     Integer(
@@ -417,8 +416,8 @@ MONITORING: Final[list[Directive]] = [
         1024 * 1024,
         -1,
         INT64_MAX,
-        "Bytes of a reply from which its command is recorded in COMMANDLOG; 0 for all, -1 for "
-        "none. Below 4 KB, every command takes a little longer.",
+        "Record commands whose reply has at least this many bytes in COMMANDLOG; 0 for all, -1 "
+        "for none. Below 4 KB, every command takes a little longer.",
     ),
     Integer(
         "commandlog-large-reply-max-len",
@@ -432,7 +431,7 @@ MONITORING: Final[list[Directive]] = [
         0,
         0,
         INT64_MAX,
-        "Milliseconds from which an event is recorded in LATENCY; 0 for none.",
+        "Record events that take at least this many milliseconds in LATENCY; 0 for none.",
     ),
     Bool("latency-tracking", True, "Record a histogram of execution times for each command."),
     Percentiles(
@@ -532,51 +531,53 @@ MEMORY: Final[list[Directive]] = [
         1,
         1,
         99,
-        "Minimum effort of defragmentation, in percent of the time.",
+        "Minimum effort of defragmentation, as a percentage of CPU time.",
     ),
     Integer(
         "active-defrag-cycle-max",
         25,
         1,
         99,
-        "Maximum effort of defragmentation, in percent of the time.",
+        "Maximum effort of defragmentation, as a percentage of CPU time.",
     ),
     Integer(
         "active-defrag-cycle-us",
         500,
         0,
         100_000,
-        "Microseconds of each step of defragmentation; up to three times as many on a busy server.",
+        "Length of each defragmentation step in microseconds; up to three times longer on a busy "
+        "server.",
     ),
     Integer(
         "active-defrag-max-scan-fields",
         1000,
         1,
         INT64_MAX,
-        "Maximum of keys and elements that defragmentation visits before it checks the time.",
+        "Maximum number of keys and elements that defragmentation visits before it checks the "
+        "time.",
     ),
     Bool("lazyfree-lazy-eviction", False, "Free evicted values in the background."),
     Bool("lazyfree-lazy-expire", False, "Free expired values in the background."),
     Bool(
         "lazyfree-lazy-server-del",
         False,
-        "Free values in the background that commands such as RENAME replace.",
+        "When a command such as RENAME overwrites a value, free it in the background.",
     ),
     Bool("lazyfree-lazy-user-del", False, "Let DEL free values in the background, like UNLINK."),
-    Bool("lazyfree-lazy-user-flush", False, "Make ASYNC the default of FLUSHDB and FLUSHALL."),
+    Bool("lazyfree-lazy-user-flush", False, "Make ASYNC the default for FLUSHDB and FLUSHALL."),
 ]
 
 # The default thresholds.
 _LIMITS: Final = Limits()
 
 ENCODINGS: Final[list[Directive]] = [
-    Memory("hll-sparse-max-bytes", 3000, 0, INT64_MAX, "Largest size of a sparse HyperLogLog."),
+    Memory("hll-sparse-max-bytes", 3000, 0, INT64_MAX, "Maximum size of a sparse HyperLogLog."),
     Integer(
         "hash-max-listpack-entries",
         _LIMITS.hash_max_listpack_entries,
         0,
         INT64_MAX,
-        "Largest number of fields for which a hash has the encoding listpack.",
+        "Maximum number of fields for which a hash has the encoding listpack.",
         aliases=("hash-max-ziplist-entries",),
     ),
     Memory(
@@ -584,7 +585,7 @@ ENCODINGS: Final[list[Directive]] = [
         _LIMITS.hash_max_listpack_value,
         0,
         INT64_MAX,
-        "Largest size of a field or value for which a hash has the encoding listpack.",
+        "Maximum size of a field or value for which a hash has the encoding listpack.",
         aliases=("hash-max-ziplist-value",),
     ),
     Integer(
@@ -592,7 +593,7 @@ ENCODINGS: Final[list[Directive]] = [
         _LIMITS.list_max_listpack_size,
         INT_MIN,
         INT_MAX,
-        "Largest size for which a list has the encoding listpack: a positive number counts "
+        "Maximum size for which a list has the encoding listpack: a positive number counts "
         "elements, -1 to -5 stand for 4, 8, 16, 32 and 64 kB.",
         aliases=("list-max-ziplist-size",),
     ),
@@ -601,21 +602,21 @@ ENCODINGS: Final[list[Directive]] = [
         _LIMITS.set_max_intset_entries,
         0,
         INT64_MAX,
-        "Largest number of members for which a set of integers has the encoding intset.",
+        "Maximum number of members for which a set of integers has the encoding intset.",
     ),
     Integer(
         "set-max-listpack-entries",
         _LIMITS.set_max_listpack_entries,
         0,
         INT64_MAX,
-        "Largest number of members for which a set has the encoding listpack.",
+        "Maximum number of members for which a set has the encoding listpack.",
     ),
     Integer(
         "set-max-listpack-value",
         _LIMITS.set_max_listpack_value,
         0,
         INT64_MAX,
-        "Largest size of a member for which a set has the encoding listpack.",
+        "Maximum size of a member for which a set has the encoding listpack.",
     ),
     Integer(
         "stream-idmp-duration",
@@ -630,28 +631,28 @@ ENCODINGS: Final[list[Directive]] = [
         _LIMITS.stream_idmp_maxsize,
         1,
         MAX_IDMP_SIZE,
-        "How many such entries a stream remembers of each producer.",
+        "How many such entries a stream remembers per producer.",
     ),
     Memory(
         "stream-node-max-bytes",
         _LIMITS.stream_node_max_bytes,
         0,
         INT64_MAX,
-        "Largest size of a block of a stream's entries; 0 for no limit.",
+        "Maximum size of a block of a stream's entries; 0 for no limit.",
     ),
     Integer(
         "stream-node-max-entries",
         _LIMITS.stream_node_max_entries,
         0,
         INT64_MAX,
-        "Largest number of entries in a block; 0 for no limit. XTRIM with ~ deletes whole blocks.",
+        "Maximum number of entries in a block; 0 for no limit. XTRIM with ~ deletes whole blocks.",
     ),
     Integer(
         "zset-max-listpack-entries",
         _LIMITS.zset_max_listpack_entries,
         0,
         INT64_MAX,
-        "Largest number of members for which a sorted set has the encoding listpack.",
+        "Maximum number of members for which a sorted set has the encoding listpack.",
         aliases=("zset-max-ziplist-entries",),
     ),
     Memory(
@@ -659,7 +660,7 @@ ENCODINGS: Final[list[Directive]] = [
         _LIMITS.zset_max_listpack_value,
         0,
         INT64_MAX,
-        "Largest size of a member for which a sorted set has the encoding listpack.",
+        "Maximum size of a member for which a sorted set has the encoding listpack.",
         aliases=("zset-max-ziplist-value",),
     ),
 ]

@@ -125,7 +125,7 @@ APPEND_ONLY_FILE: Final[list[Directive]] = [
     Bool(
         "aof-disable-auto-gc",
         False,
-        "Keep parts of the append-only file that are no longer needed.",
+        "Keep obsolete parts of the append-only file.",
     ),
 ]
 

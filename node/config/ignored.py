@@ -126,7 +126,8 @@ SNAPSHOTS: Final[list[Directive]] = [
         0,
         0,
         INT64_MAX,
-        "Bytes of a damaged end of the append-only file to drop. Here, damage stops the start.",
+        "How many bytes of a corrupt tail to drop from the append-only file. Sentrio refuses to "
+        "start instead.",
     ),
     _enum(
         "rdb-version-check",
@@ -138,7 +139,7 @@ SNAPSHOTS: Final[list[Directive]] = [
 
 REPLICATION: Final[list[Directive]] = [
     _bool("dual-channel-replication-enabled", False, "Use a second link for a full resync."),
-    _bool("repl-rdb-channel", True, "The same, in Redis's words.", hidden=True),
+    _bool("repl-rdb-channel", True, "Redis's name for the same setting.", hidden=True),
     _memory(
         "replica-full-sync-buffer-limit",
         0,
@@ -190,7 +191,7 @@ CLUSTER: Final[list[Directive]] = [
         10_000,
         0,
         INT64_MAX,
-        "Milliseconds for which writes wait while slots are handed over.",
+        "How many milliseconds writes wait while slots are handed over.",
     ),
     _int(
         "cluster-slot-migration-sync-buffer-drain-timeout",
@@ -205,7 +206,7 @@ CLUSTER: Final[list[Directive]] = [
         32,
         1,
         INT_MAX,
-        "Ended slot migrations that Redis lists. Use `cluster-slot-migration-log-max-len`.",
+        "Finished slot migrations that Redis lists. Use `cluster-slot-migration-log-max-len`.",
         hidden=True,
     ),
 ]
@@ -226,7 +227,7 @@ NETWORK: Final[list[Directive]] = [
         7,
         0,
         INT_MAX,
-        "I/O threads from which replies are not copied.",
+        "Minimum number of I/O threads for sending replies without copying.",
         hidden=True,
     ),
     _int(
@@ -234,7 +235,7 @@ NETWORK: Final[list[Directive]] = [
         16384,
         0,
         INT_MAX,
-        "Bytes from which a reply is not copied.",
+        "Minimum size for sending a reply without copying.",
         hidden=True,
     ),
     _int(
@@ -248,12 +249,12 @@ NETWORK: Final[list[Directive]] = [
 ]
 
 LOGGING: Final[list[Directive]] = [
-    _enum("log-format", "legacy", ("legacy", "logfmt", "json"), "Format of the log's lines."),
+    _enum("log-format", "legacy", ("legacy", "logfmt", "json"), "Format of log lines."),
     _enum(
         "log-timestamp-format",
         "legacy",
         ("legacy", "iso8601", "milliseconds"),
-        "Format of the time in the log's lines.",
+        "Format of timestamps in the log.",
     ),
     _bool(
         "hide-user-data-from-log",
@@ -284,7 +285,7 @@ TYPES_AND_SCRIPTS: Final[list[Directive]] = [
     _bool(
         "lua-enable-insecure-api",
         False,
-        "The same, in Valkey's words.",
+        "Valkey's name for the same setting.",
         hidden=True,
     ),
     _bool(
@@ -298,7 +299,7 @@ TYPES_AND_SCRIPTS: Final[list[Directive]] = [
     _int("array-sparse-kmin", 5, 0, 256, "Elements below which it becomes sparse again."),
     _bool("vset-force-single-threaded-execution", False, "Use no threads for vector sets."),
     _bool("key-memory-histograms", False, "Count keys by their memory, for INFO."),
-    _text("hash-seed", "Seed of the hash tables, for the same order of SCAN.", mutable=False),
+    _text("hash-seed", "Seed of the hash tables, for a repeatable SCAN order.", mutable=False),
     _int(
         "list-compress-depth",
         0,

@@ -82,15 +82,14 @@ MASTERS: Final[list[Directive]] = [
         5,
         0,
         INT_MAX,
-        "Seconds to wait for more replicas before a full resync without a file.",
+        "Seconds to wait for more replicas before a diskless full resync.",
     ),
     Integer(
         "repl-diskless-sync-max-replicas",
         0,
         0,
         INT_MAX,
-        "Number of waiting replicas at which a full resync without a file starts at once; 0 for "
-        "none.",
+        "Number of waiting replicas at which a diskless full resync starts at once; 0 for none.",
     ),
 ]
 
@@ -250,7 +249,7 @@ SYNCHRONOUS: Final[list[Directive]] = [
         1000,
         100,
         INT_MAX,
-        "Milliseconds for which a replica may delay replies before it leaves the in-sync set.",
+        "How many milliseconds a replica may delay replies before it leaves the in-sync set.",
     ),
     Text(
         "sync-state-file",

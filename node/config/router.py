@@ -11,7 +11,7 @@ ROUTER: Final[list[Directive]] = [
     Text(
         "cluster",
         "",
-        "Nodes from which `sentrio router` learns of the others, as `host:port,host:port`. "
+        "Seed nodes from which `sentrio router` discovers the cluster, as `host:port,host:port`. "
         "A `redis://` or `rediss://` URL also sets the login and TLS for them.",
         mutable=False,
         absent_if_empty=True,
@@ -22,29 +22,29 @@ ROUTER: Final[list[Directive]] = [
         0,
         0,
         MAX_PORT,
-        "Further port of a cluster's node, at which clients use the whole cluster like one server; "
+        "An extra port on a cluster node that serves the whole cluster as if it were one server; "
         "0 for none. If `port` is 0, clients need TLS there.",
         mutable=False,
     ),
     Bool(
         "router-split",
         False,
-        "If nodes of Redis or Valkey keep a write with keys in several slots from being atomic, "
-        "take it apart. Otherwise it gets CROSSSLOT.",
+        "Split a cross-slot write by slot when Redis or Valkey nodes make it impossible to run "
+        "atomically. Otherwise it gets CROSSSLOT.",
     ),
     Enum(
         "router-order",
         "key",
         ("key", "full"),
-        "Which pipelined requests of a client are executed in their order: those for the same key, "
-        "or all, at the price of a round trip whenever the slot changes.",
+        "Which pipelined requests of a client are executed in order: those for the same key, or "
+        "all of them, at the cost of a round trip whenever the slot changes.",
     ),
     Integer(
         "router-timeout",
         30000,
         0,
         INT64_MAX,
-        "Milliseconds for which requests wait for a shard without a master before they get "
+        "How many milliseconds requests wait for a shard without a master before they get "
         "CLUSTERDOWN.",
         aliases=("router-patience",),  # retired: ok
     ),

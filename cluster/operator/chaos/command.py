@@ -96,7 +96,8 @@ def parse_entries(_context: click.Context, _option: click.Parameter, text: str) 
     callback=parse_entries,
     default="",
     metavar="HOST:PORT,...",
-    help="Inject no faults. Check the cluster of these nodes or routers until standard input ends.",
+    help="Inject no faults. Check the cluster behind these nodes or routers until standard input "
+    "ends.",
 )
 @click.option(
     "--seed",
@@ -155,7 +156,7 @@ def parse_entries(_context: click.Context, _option: click.Parameter, text: str) 
     type=click.IntRange(min=1),
     default=12,
     show_default=True,
-    help="The number of clients that write and read. Each shard gets at least one.",
+    help="The number of reading and writing clients. Each shard gets at least one.",
 )
 @click.option(
     "--wait-replicas",

@@ -148,7 +148,7 @@ def common_options(function: F) -> F:
             type=click.Path(path_type=Path, file_okay=False),
             default=DEFAULT_FOLDER,
             show_default=True,
-            help="The folder of the `sentrio up` to use if there is no address.",
+            help="The `sentrio up` folder to use if no address is given.",
         ),
     ]
     return auth_options(add_options(tls_options(function), options))

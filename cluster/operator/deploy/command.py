@@ -111,7 +111,8 @@ class DeployRequest:
         0: "The folders were written.",
         1: "A file cannot be written.",
         2: "The command line is wrong.",
-        4: "The hosts do not suffice, or the folder exists. Nothing was written.",
+        4: "There are too few hosts, or they are too small, or the folder exists. Nothing was "
+        "written.",
     },
 )
 @click.argument("hosts", type=ParsedType("host", parse_host), nargs=-1)
@@ -120,7 +121,7 @@ class DeployRequest:
     type=ParsedType("size", parse_size),
     default="4gb",
     show_default=True,
-    help="The memory of each host that Sentrio and the system may use.",
+    help="How much of each host's memory Sentrio and the system may use.",
 )
 @click.option(
     "--shards",
@@ -141,7 +142,7 @@ class DeployRequest:
     "tls_names",
     type=ParsedType("name", parse_name),
     multiple=True,
-    help="A further name for all certificates, such as a load balancer's. Can be repeated.",
+    help="An extra name for all certificates, such as a load balancer's. Can be repeated.",
 )
 @click.option("--compose", is_flag=True, help="Write compose files instead of systemd units.")
 @click.option("--image", default=DEFAULT_IMAGE, show_default=True, help="The image for --compose.")

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from sentrio.node.client.address import Address
 
 EXIT_CODES = {
-    0: "The command was successful, or there was nothing to do.",
+    0: "The command succeeded, or there was nothing to do.",
     1: "The cluster has problems, or the work was interrupted: the same command continues it.",
     2: "The command line is wrong.",
     3: "The entry node cannot be reached, or refuses the password.",
@@ -111,7 +111,7 @@ def cluster() -> None:
     type=click.IntRange(min=0),
     default=0,
     show_default=True,
-    help="Replicas of each master. They are placed on other hosts than their master if possible.",
+    help="Replicas of each master. They are kept off their master's host if possible.",
 )
 @confirmation_options
 @common_options
@@ -452,7 +452,7 @@ def reshard(
     default=None,
     show_default="2, or 10 by load",
     metavar="PERCENT",
-    help="Do nothing if each master is within this of its target.",
+    help="Do nothing if every master is this close to its target.",
 )
 @click.option("--use-empty-masters", is_flag=True, help="Also give slots to masters without any.")
 @click.option("--simulate", is_flag=True, help="The same as --dry-run.")

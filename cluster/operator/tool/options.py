@@ -110,7 +110,7 @@ def migration_options(function: F) -> F:
             default=ROUND_BYTES,
             show_default=True,
             metavar="BYTES",
-            help="The approximate limit on bytes to move at once. A larger key is moved alone.",
+            help="Roughly how many bytes to move at once. A larger key is moved alone.",
         ),
         click.option(
             "--stall-timeout",
@@ -123,7 +123,7 @@ def migration_options(function: F) -> F:
         click.option(
             "--key-by-key",
             is_flag=True,
-            help="Move the slots key by key, even if the nodes can move them whole.",
+            help="Move the slots key by key, even if the nodes can move them atomically.",
         ),
     ]
     return add_options(function, options)

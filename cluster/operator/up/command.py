@@ -142,7 +142,7 @@ def folder_option(help: str) -> Callable[[Callable[..., None]], Callable[..., No
     default=DOWN_AFTER_MS,
     show_default=True,
     metavar="MS",
-    help="How long a node must not answer before the sentinels report it as down.",
+    help="How long a node may be silent before the sentinels report it as down.",
 )
 @click.option(
     "--sync-replication",
@@ -155,14 +155,14 @@ def folder_option(help: str) -> Callable[[Callable[..., None]], Callable[..., No
 @click.option(
     "--tls",
     is_flag=True,
-    help="Encrypt everything with TLS. The certificates are made in the folder `tls` beside the "
+    help="Encrypt everything with TLS. Certificates are generated in the `tls` folder next to the "
     "nodes' data.",
 )
 @click.option(
     "--user",
     default="",
-    help="The user as which this command, the nodes and the sentinels log in to the nodes. Define "
-    "it in a file: --aclfile FILE.",
+    help="The user that this command, the nodes and the sentinels log in as. Define it in a file: "
+    "--aclfile FILE.",
 )
 @click.option(
     "-a",
@@ -170,8 +170,8 @@ def folder_option(help: str) -> Callable[[Callable[..., None]], Callable[..., No
     "secret",
     default="",
     envvar=["SENTRIO_AUTH", "REDISCLI_AUTH"],
-    help="The password of all nodes and sentinels and of the router, and that of --user. It is "
-    "safer to set SENTRIO_AUTH or REDISCLI_AUTH.",
+    help="The password for all nodes, the sentinels, the router and --user. It is safer to set "
+    "SENTRIO_AUTH or REDISCLI_AUTH.",
 )
 @click.option(
     "--wait",

@@ -13,6 +13,7 @@ from sentrio.cluster.operator.tool.backup.attempts import Unavailable, gather
 from sentrio.cluster.operator.tool.backup.servers import Master, Servers
 from sentrio.cluster.operator.tool.backup.snapshot import Snapshot
 from sentrio.cluster.operator.tool.backup.write_pause import WritePause
+from sentrio.node.client.codec import raise_if_error
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import parse_view
 
@@ -96,7 +97,8 @@ class Snapshotter:
         if any(job.is_active for job in await self._pool.list_jobs(master.member)):
             raise Unavailable(f"{master.name} is moving slots")
         sections = [["INFO", "persistence"], ["INFO", "replication"]]
-        persistence, replication = await self._pool.pipeline(master.address, sections)
+        replies = await self._pool.pipeline(master.address, sections)
+        persistence, replication = map(raise_if_error, replies)
         for field, activity in CHILDREN.items():
             if parse_info(persistence).get(field) == "1":
                 raise Unavailable(f"{master.name} is {activity}")

@@ -54,7 +54,9 @@ class Snapshot:
         text = line.decode(errors="replace").strip()
         if text.startswith("+FULLRESYNC "):
             return int(text.split()[2])
-        kind = Failed if text.startswith(("-NOPERM", "-NOAUTH", "-ERR")) else Unavailable
+        # A fork can fail for a moment's lack of memory.
+        is_final = text.startswith(("-NOPERM", "-NOAUTH", "-ERR")) and "BGSAVE failed" not in text
+        kind = Failed if is_final else Unavailable
         raise kind(f"{self.master.name} refuses PSYNC: {text.removeprefix('-')}")
 
     async def read(self) -> bytes:
