@@ -1,7 +1,7 @@
 """Finds the server with which a command begins, and how to log in to it.
 
-That is the argument ENTRY, or else the variable SENTRIO_URL, or else the cluster that `sentrio up`
-runs in the working directory.
+That is the argument ENTRY, or else the cluster of `sentrio up` that --dir names, or else the
+variable SENTRIO_URL, or else the cluster that `sentrio up` runs in the working directory.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from typing import Any, Final
 
 import click
 import trio
+from click.core import ParameterSource
 
-from sentrio.cluster.operator.cli.options import DEFAULT_FOLDER
 from sentrio.cluster.operator.deployment.errors import EXIT_UNREACHABLE, EXPECTED_ERRORS
 from sentrio.cluster.operator.deployment.local.certificates import list_client_files
 from sentrio.cluster.operator.deployment.local.control import ask
@@ -44,12 +44,15 @@ def choose_entries(
     if isinstance(entry, ServerUrl):
         adopt_url(entry, options)
         return [entry]
+    source = click.get_current_context().get_parameter_source("up_folder")
+    if entry is None and source is ParameterSource.COMMANDLINE:
+        return _find_local_cluster(folder, options)
     urls = _read_variable()
     if entry is not None:
         entry = entry.on(LOOPBACK)
         urls = [url for url in urls if url.host == entry.host]
     elif not urls:
-        if fallback is not None and folder == DEFAULT_FOLDER and not folder.exists():
+        if fallback is not None and not folder.exists():
             return [fallback]
         return _find_local_cluster(folder, options)
     if urls:

@@ -15,9 +15,13 @@ from sentrio.node.client.address import Address
 from sentrio.node.config import make_config
 
 
-def parse(line: str) -> dict[str, Any]:
+def make_context(line: str) -> click.Context:
     name, *words = line.split()
-    return cluster.commands[name].make_context(name, words).params
+    return cluster.commands[name].make_context(name, words)
+
+
+def parse(line: str) -> dict[str, Any]:
+    return make_context(line).params
 
 
 @pytest.mark.parametrize(
@@ -63,9 +67,21 @@ def test_the_variable_lends_its_login_only_to_its_own_hosts(
         (Address("a", 7001), ["a:7001"], ("ada", "secret", True, "ca.crt")),
         (Address("c", 7001), ["c:7001"], ("", "", False, "")),
     ):
-        options = parse("check")
-        assert list(map(str, choose_entries(entry, options, None))) == entries
+        with make_context("check") as context:
+            options = context.params
+            assert list(map(str, choose_entries(entry, options, None))) == entries
         assert tuple(options[name] for name in ("user", "password", "tls", "cacert")) == expected
+
+
+@pytest.mark.parametrize("folder", ["sentrio-cluster", "other"])
+def test_a_named_folder_wins_over_the_variable(
+    folder: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SENTRIO_URL", "redis://production")
+    context = make_context(f"call --dir {folder} FLUSHALL")
+    with context, pytest.raises(click.ClickException, match=f"No cluster in {folder}"):
+        choose_entries(None, context.params, Address("fallback", 7000))
 
 
 def test_a_router_takes_its_login_from_a_url() -> None:
