@@ -181,6 +181,22 @@ def test_a_target_with_data(start_node: StartServer, tmp_path: Path) -> None:
     assert node.call("KEYS", "*") == ["both"]
 
 
+def test_a_port_is_the_target_even_if_a_folder_has_its_name(
+    start_node: StartServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The folders of nodes are often named after their ports."""
+    target, other = start_node(), start_node()
+    other.call("SET", "saved", 1)
+    expect(back_up(other, tmp_path / "backup"))
+    other.call("SET", "newer", 1)
+    target.call("SAVE")
+    (tmp_path / str(target.port)).symlink_to(target.folder)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SENTRIO_URL", other.endpoint)
+    expect(run_tool("restore", str(target.port), "backup/shard-1.rdb", "--flush", "--yes"))
+    assert (target.call("DBSIZE"), other.call("DBSIZE")) == (1, 2)
+
+
 @pytest.fixture(scope="module")
 def saved(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A backup of KEYS keys with 3 MB, in three files for the slots of three equal shards."""

@@ -744,7 +744,8 @@ def restore(
 
     if replace and flush:
         raise click.UsageError("--replace and --flush cannot be combined.")
-    has_entry = len(words) > 1 and not Path(words[0]).exists()
+    # The folder of a node is often named after its port.
+    has_entry = len(words) > 1 and (words[0].isdecimal() or not Path(words[0]).exists())
     entry = ADDRESS(words[0]) if has_entry else None
     paths = [Path(word) for word in words[has_entry:]]
     if verify:
