@@ -80,12 +80,13 @@ class EntryCommand(CliCommand):
 def _is_mistyped_entry(error: click.BadParameter, args: Sequence[str]) -> bool:
     """Return whether the word in ENTRY's place was meant as an address, although it is none.
 
-    The command must not go on with another cluster then. An existing file is never meant so.
+    The command must not go on with another cluster then. A path is never meant so.
     """
     if isinstance(error, click.MissingParameter) or not error.param or error.param.name != "entry":
         return False
     word = next((each for each in args if f"'{each}'" in error.message), ":")
-    return word.isdecimal() or (re.search(r"[:.]", word) is not None and not Path(word).exists())
+    is_path = ("/" in word and "://" not in word) or Path(word).exists()
+    return word.isdecimal() or (re.search(r"[:.]", word) is not None and not is_path)
 
 
 def describe_folder(folder: Path) -> str:

@@ -34,6 +34,8 @@ def parse(line: str) -> dict[str, Any]:
         ("add-node 7006", None, {"new": Address("", 7006)}),
         ("failover 3c3a0c74", None, {"replica": "3c3a0c74"}),
         ("backup folder", None, {"folder": Path("folder")}),
+        ("backup ../new", None, {"folder": Path("../new")}),
+        ("backup /saved/03:00", None, {"folder": Path("/saved/03:00")}),
         ("call --only-masters GET a:1", None, {"words": ("GET", "a:1")}),
         ("call redis://db PING", Address("db", 6379), {"words": ("PING",)}),
     ],
