@@ -172,6 +172,11 @@ def _list_plain_files(folder: Path) -> list[Path]:
             f"{folder / MANIFEST_NAME} is missing, so the backup may be incomplete. To restore its "
             "RDB files anyway, name them instead of the folder."
         )
+    if any(folder.glob("*.incr.aof")):
+        raise Refused(
+            f"{folder} has append-only files, whose writes are in no RDB file. Start a server on a "
+            "copy, and back up that server."
+        )
     found = sorted(path for path in folder.iterdir() if path.suffix == ".rdb")
     if not found:
         raise Refused(f"{folder} has neither {MANIFEST_NAME} nor RDB files.")

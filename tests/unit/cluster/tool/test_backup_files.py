@@ -109,6 +109,14 @@ def test_plain_files_must_not_share_keys(tmp_path: Path) -> None:
     expect(verify(tmp_path), 4, "both have the key 'b'")
 
 
+def test_an_append_only_folder_is_not_taken_for_its_base_file(tmp_path: Path) -> None:
+    base = tmp_path / "appendonly.aof.1.base.rdb"
+    base.write_bytes(make_rdb(b"a"))
+    (tmp_path / "appendonly.aof.1.incr.aof").write_bytes(b"*2\r\n$3\r\nDEL\r\n$1\r\na\r\n")
+    expect(verify(tmp_path), 4, "append-only files")
+    expect(verify(base))
+
+
 def test_encodings_of_old_servers(tmp_path: Path) -> None:
     values = old_values()
     path = tmp_path / "dump.rdb"
