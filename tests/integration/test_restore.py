@@ -304,3 +304,18 @@ def test_a_target_without_enough_memory(
     options = ["--flush", "--yes"] if policy != "noeviction" else []
     expect(restore(node, saved, *options, state=tmp_path))
     assert node.call("DBSIZE") == KEYS
+
+
+def test_keys_with_a_ttl_do_not_hide_evicted_ones(start_node: StartServer, tmp_path: Path) -> None:
+    node = start_node("--maxmemory-policy", "allkeys-random")
+    limit = int(node.info()["used_memory"]) + 2_000_000
+    with node.client() as client, client.pipeline(transaction=False) as pipeline:
+        for number in range(KEYS):
+            pipeline.set(f"key:{number}", bytes(1000), pxat=FUTURE_MS if number % 10 else None)
+        pipeline.execute()
+    expect(back_up(node, tmp_path))
+    node.call("FLUSHALL")
+    node.call("CONFIG", "SET", "maxmemory", limit)
+    expect(restore(node, tmp_path), 1, "evicted")
+    node.call("CONFIG", "SET", "maxmemory-policy", "volatile-random")
+    expect(restore(node, tmp_path, "--flush", "--yes"), 0, "has evicted")

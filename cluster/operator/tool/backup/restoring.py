@@ -159,6 +159,7 @@ class _Restore:
             await self._broadcast("FLUSHALL", "ASYNC")
             await self._broadcast("FUNCTION", "FLUSH")
         await loader.run(self._save)
+        evicted = {master.address: master.evicted_keys for master in loader.masters}
         for code in self._contents.libraries.values():
             await self._broadcast("FUNCTION", "LOAD", "REPLACE", code)
         remaining = self._contents.keys - self._checkpoint.keys
@@ -169,6 +170,11 @@ class _Restore:
                 nursery.start_soon(self._read, sender)
                 nursery.start_soon(self._write, receiver, meter)
         await self._check_count()
+        for master in loader.masters:
+            if (count := master.evicted_keys - evicted.get(master.address, 0)) > 0:
+                self._display.warn(
+                    f"{master.name} has evicted {count} keys to make room. Check `maxmemory`."
+                )
 
     async def _broadcast(self, *words: Word) -> None:
         """Send a request to all masters, also to those that may get slots later."""
@@ -220,11 +226,11 @@ class _Restore:
         keys = 0
         for _ in range(MAX_COUNTS):
             await loader.run(loader.find_masters)
-            keys = sum(master.keys for master in loader.masters)
+            keys = sum(master.persistent_keys for master in loader.masters)
             if keys >= expected:
                 return
         raise Failed(
-            f"The target has only {keys} keys, although {expected} without a TTL were written. "
+            f"The target has only {keys} keys without a TTL, although {expected} were written. "
             "They were evicted, or clients have deleted them. Check `maxmemory`, and restore again "
             "with --flush."
         )

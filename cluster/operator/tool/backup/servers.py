@@ -20,7 +20,7 @@ from sentrio.cluster.operator.deployment.topology import Member, Topology
 from sentrio.cluster.operator.tool.backup.attempts import Unavailable, gather
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply, Unreachable
-from sentrio.node.client.info import count_keys, list_replicas, parse_info
+from sentrio.node.client.info import count_keys, list_replicas, parse_info, parse_subfields
 from sentrio.node.protocol.slots import ALL_SLOTS, iterate_slots
 
 MAX_RANGES_SHOWN: Final = 5
@@ -65,6 +65,17 @@ class Master:
     def keys(self) -> int:
         """The number of keys in all its databases."""
         return sum(count_keys(self.info).values())
+
+    @property
+    def persistent_keys(self) -> int:
+        """The number of those keys that have no TTL."""
+        databases = [parse_subfields(self.info[f"db{number}"]) for number in count_keys(self.info)]
+        return self.keys - sum(int(fields.get("expires", 0)) for fields in databases)
+
+    @property
+    def evicted_keys(self) -> int:
+        """The number of keys that it has evicted since it started."""
+        return int(self.info.get("evicted_keys", 0))
 
     @property
     def history(self) -> str:
