@@ -319,3 +319,23 @@ def test_keys_with_a_ttl_do_not_hide_evicted_ones(start_node: StartServer, tmp_p
     expect(restore(node, tmp_path), 1, "evicted")
     node.call("CONFIG", "SET", "maxmemory-policy", "volatile-random")
     expect(restore(node, tmp_path, "--flush", "--yes"), 0, "has evicted")
+
+
+@pytest.mark.parametrize("others", [0, 1])
+def test_keys_with_a_ttl_are_not_skipped_once_they_are_gone(
+    others: int, start_node: StartServer, tmp_path: Path
+) -> None:
+    node, folder = start_node(), tmp_path / "backup"
+    for key in ("first", "second"):
+        node.call("SET", key, 1, "PXAT", FUTURE_MS)
+    node.call("COPY", "first", "third", "DB", 1)
+    expect(back_up(node, folder))
+    node.call("FLUSHALL")
+    node.call("ACL", "SETUSER", "default", "resetkeys", "~first", "~second")
+    expect(restore(node, folder, state=tmp_path), 1, "refuses the key 'third'")
+    node.call("ACL", "SETUSER", "default", "allkeys")
+    node.call("FLUSHALL")
+    for number in range(others):
+        node.call("SET", number, 1)
+    expect(restore(node, folder, state=tmp_path))
+    assert node.call("DBSIZE") == 2 + others

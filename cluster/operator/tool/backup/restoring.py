@@ -120,9 +120,13 @@ class _Restore:
         if request.flush:
             display.say(f"{target} has {keys} keys. They will be deleted, with all functions.")
             return "Delete all data, and restore the backup?"
-        if saved is not None and keys >= saved.persistent:
-            display.say(f"Continuing an interrupted restore after {saved.keys} keys.")
-            self._start_at(saved)
+        persistent = sum(master.persistent_keys for master in masters)
+        if saved is not None and keys and persistent >= saved.persistent:
+            if keys + self._contents.expired < saved.keys:
+                display.say("Repeating an interrupted restore, since some of its keys are gone.")
+            else:
+                display.say(f"Continuing an interrupted restore after {saved.keys} keys.")
+                self._start_at(saved)
             return ""
         if not keys and not conflicts:
             display.say(f"{target} is empty.")

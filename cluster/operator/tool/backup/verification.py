@@ -107,6 +107,11 @@ class Contents:
         return sum(file.keys for file in self.files)
 
     @property
+    def expired(self) -> int:
+        """The number of keys that had expired when the verification began."""
+        return sum(file.inventory.expired for file in self.files)
+
+    @property
     def databases(self) -> dict[int, int]:
         """The number of keys in each database that has any."""
         counts = sum((Counter(file.inventory.by_database) for file in self.files), Counter[int]())
@@ -129,7 +134,7 @@ class Contents:
             "created": self.manifest.created if self.manifest else None,
             "files": {str(file.path): file.keys for file in self.files},
             "keys": self.keys,
-            "expired": sum(file.inventory.expired for file in self.files),
+            "expired": self.expired,
             "databases": {str(number): count for number, count in self.databases.items()},
             "libraries": len(self.libraries),
             "users": len(self.users),
