@@ -339,3 +339,18 @@ def test_keys_with_a_ttl_are_not_skipped_once_they_are_gone(
         node.call("SET", number, 1)
     expect(restore(node, folder, state=tmp_path))
     assert node.call("DBSIZE") == 2 + others
+
+
+def test_another_restore_ends_an_interrupted_one(start_node: StartServer, tmp_path: Path) -> None:
+    node = start_node()
+    for name in ("monday", "tuesday"):
+        node.call("SET", "day", name)
+        node.call("COPY", "day", "copy", "DB", 1, "REPLACE")
+        expect(back_up(node, tmp_path / name))
+    node.call("ACL", "SETUSER", "default", "resetkeys", "~day")
+    expect(restore(node, tmp_path / "monday", "--flush", "--yes", state=tmp_path), 1, "'copy'")
+    node.call("ACL", "SETUSER", "default", "allkeys")
+    expect(restore(node, tmp_path / "tuesday", "--flush", "--yes", state=tmp_path))
+    expect(restore(node, tmp_path / "monday", state=tmp_path), 4, "already has")
+    expect(restore(node, tmp_path / "monday", "--replace", "--yes", state=tmp_path))
+    assert node.call("GET", "day") == "monday"

@@ -1,7 +1,8 @@
 """Records how far a restore has come, so that a second run continues it.
 
-Each pair of a backup and a target has one file in the operator's state folder, never in the
-backup's. It exists from before the first write until the restore is complete.
+Each target has one file in the operator's state folder, never in the backup's. It exists from
+before the first write until the restore is complete. The restore of another backup replaces it,
+since that overwrites the keys that it stands for.
 """
 
 from __future__ import annotations
@@ -42,23 +43,28 @@ class CheckpointFile:
 
     def __init__(self, folder: Path, digest: str, ids: AbstractSet[str]) -> None:
         self._ids = ids
-        self._prefix = f"restore-{digest[:16]}-"
+        self._digest = digest
         target = hashlib.sha256(" ".join(sorted(ids)).encode()).hexdigest()
-        self.path = folder / f"{self._prefix}{target[:16]}.json"
+        self.path = folder / f"restore-{target[:16]}.json"
 
     def load(self) -> Checkpoint | None:
         """Return the checkpoint of an unfinished restore, or None if there is no readable one."""
-        for path in sorted(self.path.parent.glob(f"{self._prefix}*.json")):
+        for path in sorted(self.path.parent.glob("restore-*.json")):
             with suppress(OSError, ValueError, KeyError, TypeError):
                 document = json.loads(read_file(str(path)))
                 if not self._ids.isdisjoint(document["target"]):
                     self.path = path
-                    return Checkpoint(**document["checkpoint"])
+                    if document["backup"] == self._digest:
+                        return Checkpoint(**document["checkpoint"])
         return None
 
     def save(self, checkpoint: Checkpoint) -> None:
         """Save a checkpoint. Raises OSError."""
-        document = {"target": sorted(self._ids), "checkpoint": asdict(checkpoint)}
+        document = {
+            "backup": self._digest,
+            "target": sorted(self._ids),
+            "checkpoint": asdict(checkpoint),
+        }
         self.path.parent.mkdir(parents=True, exist_ok=True)
         replace_file(str(self.path), json.dumps(document).encode(), 0o600)
 
