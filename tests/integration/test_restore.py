@@ -212,6 +212,12 @@ def count_keys(cluster: Cluster) -> int:
     return sum(master.call("DBSIZE") for master in cluster.masters)
 
 
+def test_the_plan_names_the_cluster(saved: Path, sentrio_cluster: Cluster) -> None:
+    """The address may come from a variable that the operator has forgotten."""
+    entry = sentrio_cluster.nodes[0]
+    expect(restore(entry, saved, "--flush", "--dry-run"), text=f"The cluster of {entry.endpoint}")
+
+
 def test_a_damaged_backup_writes_nothing(saved: Path, node: ServerProcess, tmp_path: Path) -> None:
     assert run_tool("restore", "--verify", str(saved)).code == 0
     last = Path(shutil.copytree(saved, tmp_path / "copy")) / "shard-3.rdb"

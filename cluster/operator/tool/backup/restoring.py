@@ -114,7 +114,8 @@ class _Restore:
         """
         request, display = self._request, self._display
         shards = sum(bool(master.slots) for master in masters)
-        target = f"The cluster ({shards} shards)" if self._servers.is_cluster else masters[0].name
+        cluster = f"The cluster of {self._servers.pool.entry} ({shards} shards)"
+        target = cluster if self._servers.is_cluster else masters[0].name
         keys = sum(master.keys for master in masters)
         saved = self._journal.load()
         if request.flush:
