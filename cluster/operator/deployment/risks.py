@@ -161,19 +161,28 @@ def _check_passwords(_: Topology, inventory: Inventory) -> Iterator[str]:
         )
     open_bus = [
         node
-        for node in _select(inventory, "cluster-secret", "")
-        if node in exposed and node not in unguarded and node.settings.get("tls-cluster") != "yes"
+        for node in inventory.nodes
+        if _admits_plain_links(node)
+        and node in exposed
+        and node not in unguarded
+        and node.settings.get("tls-cluster") != "yes"
     ]
     if open_bus:
         yield (
             f"Anyone who can reach the cluster bus of {_list_names(open_bus)} can join the cluster "
-            "and take over its slots. Set the same `cluster-secret` on all nodes."
+            "and take over its slots. Set the same `cluster-secret` on all nodes, and then "
+            "`cluster-secret-optional no`."
         )
     if nodes := list(filter(_lacks_masterauth, _select(inventory, "masteruser", "", "default"))):
         yield (
             f"On {_list_names(nodes)}, `masterauth` is not the nodes' password, so replication "
             "fails once a replica has to connect again. Set it to the value of `requirepass`."
         )
+
+
+def _admits_plain_links(node: ServerFacts) -> bool:
+    settings = node.settings
+    return settings.get("cluster-secret") == "" or settings.get("cluster-secret-optional") == "yes"
 
 
 def _lacks_masterauth(node: ServerFacts) -> bool:

@@ -110,6 +110,7 @@ def test_zones_count_in_place_of_hosts() -> None:
         ({"cluster-secret": ""}, "password: Anyone who can reach the cluster bus"),
         ({"cluster-secret": "", "tls-cluster": "yes"}, ""),
         ({"cluster-secret": "", "bind": "127.0.0.1 -::1"}, ""),
+        ({"cluster-secret-optional": "yes"}, "password: Anyone who can reach the cluster bus"),
         ({"requirepass": "new"}, "`masterauth` is not the nodes' password"),
         ({"requirepass": "", "masterauth": ""}, "`masterauth` is not the nodes' password"),
         ({"masteruser": "replica", "masterauth": "other"}, ""),
