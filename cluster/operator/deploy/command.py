@@ -213,12 +213,17 @@ def make_plan(request: DeployRequest) -> tuple[DeploymentPlan, Sequence[Host]]:
 def _draft_plan(request: DeployRequest, old: DeploymentPlan | None) -> DeploymentPlan:
     if "image" in request.given and not request.compose:
         raise click.UsageError("--image needs --compose.")
+    if old and old.tls and not request.tls:
+        raise Refused(
+            f"The deployment in {request.folder} has TLS. Add --tls, or use --dir for another one."
+        )
     draft = DeploymentPlan(
         _resolve_hosts(request, request.memory),
         request.replicas,
         password=old.password if old else secrets.token_hex(SECRET_BYTES),
         cluster_secret=old.cluster_secret if old else secrets.token_hex(SECRET_BYTES),
         tls=request.tls,
+        client_names=old.client_names if old else (),
         image=request.image if request.compose else "",
     )
     return _add_names(draft, request.tls_names)

@@ -153,6 +153,17 @@ def test_nothing_is_overwritten_unasked(tmp_path: Path) -> None:
     assert not (tmp_path / "10.0.0.5").exists()
 
 
+def test_starting_over_keeps_what_clients_depend_on(tmp_path: Path) -> None:
+    assert run(tmp_path, *HOSTS, "--tls", "--tls-name", "db.example.com").exit_code == 0
+    first = read_all(tmp_path)
+    assert "Add --tls" in run(tmp_path, *HOSTS, "--overwrite", "--memory", "8gb").output
+    assert read_all(tmp_path) == first
+    assert run(tmp_path, *HOSTS, "--overwrite", "--tls").exit_code == 0
+    certificate = x509.load_pem_x509_certificate(read_all(tmp_path)[f"{HOSTS[0]}/tls/tls.crt"])
+    names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    assert names.get_values_for_type(x509.DNSName) == ["db.example.com"]
+
+
 @pytest.mark.parametrize(
     ("words", "code", "text"),
     [
