@@ -197,7 +197,10 @@ def make_plan(request: DeployRequest) -> tuple[DeploymentPlan, Sequence[Host]]:
         raise Refused(f"{folder} has no {PLAN_NAME}. Name the deployment's folder with --dir.")
     fixed = FIXED_OPTIONS if request.add else (*FIXED_OPTIONS, "memory", "shards")
     if changed := [name for name in fixed if name in request.given]:
-        raise click.UsageError(f"--{changed[0]} is taken from {folder / PLAN_NAME}. Leave it out.")
+        raise click.UsageError(
+            f"--{changed[0]} is taken from {folder / PLAN_NAME}. Leave it out, or to plan a new "
+            "deployment, name all hosts and options with --overwrite."
+        )
     old = _add_names(old, request.tls_names)
     if not request.add:
         return old, old.hosts
@@ -274,7 +277,10 @@ def report(request: DeployRequest, plan: DeploymentPlan, hosts: Sequence[Host]) 
             f"If the zone {zone} fails, no master can be replaced. That takes three zones."
         )
     if request.hosts and not request.add and "memory" not in request.given:
-        display.warn("The hosts' memory is assumed. If they have more, use --overwrite --memory.")
+        display.warn(
+            "The hosts' memory is assumed. If they have more, repeat this command with "
+            "--overwrite and --memory."
+        )
     source = " sentrio" if request.hosts else ""
     display.step(
         "\nWith a checkout of Sentrio in ~/sentrio on each host, run:"

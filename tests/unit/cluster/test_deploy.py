@@ -153,6 +153,12 @@ def test_nothing_is_overwritten_unasked(tmp_path: Path) -> None:
     assert not (tmp_path / "10.0.0.5").exists()
 
 
+def test_the_memory_can_be_corrected(tmp_path: Path) -> None:
+    assert "repeat this command with --overwrite and --memory" in run(tmp_path, *HOSTS).output
+    assert "name all hosts" in run(tmp_path, "--overwrite", "--memory", "8gb").output
+    assert run(tmp_path, *HOSTS, "--overwrite", "--memory", "8gb").exit_code == 0
+
+
 def test_starting_over_keeps_what_clients_depend_on(tmp_path: Path) -> None:
     assert run(tmp_path, *HOSTS, "--tls", "--tls-name", "db.example.com").exit_code == 0
     first = read_all(tmp_path)
