@@ -30,7 +30,10 @@ def read_validities(path: str) -> list[Validity]:
     found = []
     for file in _list_files(path):
         # The library warns of old root certificates, which OpenSSL accepts.
-        with contextlib.suppress(OSError, ValueError), warnings.catch_warnings(action="ignore"):
+        with (
+            contextlib.suppress(OSError, ValueError, x509.InvalidVersion),
+            warnings.catch_warnings(action="ignore"),
+        ):
             for certificate in x509.load_pem_x509_certificates(file.read_bytes()):
                 digits = f"{certificate.serial_number:X}"
                 found.append(

@@ -170,6 +170,13 @@ def test_unusable_files_leave_the_old_certificate(
     expect_rejection("The server certificate is not valid yet")
     (volume.folder / "tls.crt").write_text("-----BEGIN CERTIFICATE-----\n")
     expect_rejection("Failed to load certificate")
+    # One changed byte, for which the library that reads the dates raises no ValueError.
+    der = ssl.PEM_cert_to_DER_cert(volume.issue().cert_chain_pems[0].bytes().decode())
+    damaged = der.replace(b"\xa0\x03\x02\x01\x02", b"\xa0\x03\x02\x01\x06", 1)
+    (volume.folder / "new").write_text(ssl.DER_cert_to_PEM_cert(damaged))
+    warnings = node.log.count(REJECTED)
+    (volume.folder / "new").replace(volume.folder / "..data" / "tls.crt")
+    wait_until(lambda: node.log.count(REJECTED) > warnings, "another warning")
     # Written in place, the certificate before its key.
     issued = volume.issue()
     issued.cert_chain_pems[0].write_to_path(volume.folder / "tls.crt")
