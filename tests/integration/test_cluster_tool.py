@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from sentrio.node.client.connection import AsyncConnection
-from sentrio.testing import SENTRIO, ClusterNode, scale_timeout, wait_until
+from sentrio.testing import SENTRIO, ClusterNode, Server, scale_timeout, wait_until
 from tests.clusters import (
     Books,
     Outcome,
@@ -644,6 +644,17 @@ def test_import(
     assert client("DBSIZE") == 0
     assert contents(masters) == {**keys, b"key:5": b"new"}
     client.close()
+
+
+def test_import_from_a_url_with_tls(masters: list[ClusterNode]) -> None:
+    """The cluster has no TLS, and yet the source's password must not travel in the clear."""
+    with Server(password="secret", tls=True) as source:
+        (node,) = source.nodes
+        node.call("SET", "key", "value")
+        url = f"rediss://:secret@{node.endpoint}?ssl_ca_certs={node.access.authority}"
+        done = run_tool("import", masters[0].endpoint, "--from", url, "--dry-run", "--json")
+    assert done.code == 0, done
+    assert done.document["keys"] == 1
 
 
 def test_import_copies_function_libraries(

@@ -27,6 +27,7 @@ from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.login import Credentials
+from sentrio.node.system.network import Connector
 
 Outcome = Any  # the JSON document, or a pair of the document and whether the command succeeded
 
@@ -62,12 +63,14 @@ class CommandRunner:
         """
         if self._askpass:
             user, entry = self.pool.credentials.user, self.pool.entry
-            self.pool.credentials = await self.ask_password("Password", user, entry, "SENTRIO_AUTH")
+            self.pool.credentials = await self.ask_password(
+                "Password", user, self.network, entry, "SENTRIO_AUTH"
+            )
         if self.entries:
             self.pool.entry = await find_entry(self.pool, self.entries)
 
     async def ask_password(
-        self, question: str, user: str, address: Address, variable: str
+        self, question: str, user: str, network: Connector, address: Address, variable: str
     ) -> Credentials:
         """Ask for a password until the server accepts it.
 
@@ -77,7 +80,7 @@ class CommandRunner:
 
         async def log_in(password: str) -> Credentials:
             credentials = Credentials(user, password)
-            connection = AsyncConnection(self.network, address, credentials, self.pool.timeout)
+            connection = AsyncConnection(network, address, credentials, self.pool.timeout)
             await connection.connect()
             connection.close()
             return credentials

@@ -15,6 +15,7 @@ from sentrio.cluster.operator.cli.options import (
     EntryCommand,
     common_options,
     make_context_settings,
+    take_network,
 )
 from sentrio.cluster.operator.tool.move_options import OWNER, REPORT, STRAY
 from sentrio.cluster.operator.tool.options import (
@@ -637,23 +638,26 @@ def import_(
     **options: Any,
 ) -> None:
     """Import the keys and functions of a server without cluster mode."""
+    from sentrio.cluster.operator.cli.entry import adopt_url
     from sentrio.cluster.operator.tool import importing
     from sentrio.node.client.login import Credentials
     from sentrio.node.client.url import ServerUrl
 
     moves = take_move_options(options, REPORT)
+    access = {**options, "user": from_user, "password": from_password}
+    adopt_url(source, access)
     runner = start_run(options, entry)
     place = runner.place(source)
+    network = take_network(access) if isinstance(source, ServerUrl) else runner.network
 
     async def work() -> dict[str, Any]:
-        credentials = Credentials(from_user, from_password)
-        if isinstance(source, ServerUrl) and source.credentials.password:
-            credentials = source.credentials
+        credentials = Credentials(access["user"], access["password"])
         if from_askpass:
             question, variable = "Password of the source", "SENTRIO_FROM_AUTH"
-            credentials = await runner.ask_password(question, from_user, place, variable)
+            user = credentials.user
+            credentials = await runner.ask_password(question, user, network, place, variable)
         return await importing.import_keys(
-            runner.pool, runner.network, place, credentials, copy, replace, moves, runner.display
+            runner.pool, network, place, credentials, copy, replace, moves, runner.display
         )
 
     runner(work)
