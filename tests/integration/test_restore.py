@@ -360,3 +360,12 @@ def test_another_restore_ends_an_interrupted_one(start_node: StartServer, tmp_pa
     expect(restore(node, tmp_path / "monday", state=tmp_path), 4, "already has")
     expect(restore(node, tmp_path / "monday", "--replace", "--yes", state=tmp_path))
     assert node.call("GET", "day") == "monday"
+
+
+def test_users_of_valkey_go_into_redis(start_oracle: StartServer, tmp_path: Path) -> None:
+    with ServerProcess(require_valkey(), "--repl-diskless-sync-delay", "0") as source:
+        source.call("ACL", "SETUSER", "shop", "on", ">sesame", "~*", "+get", "(+set)")
+        expect(back_up(source, tmp_path))
+    target = start_oracle()
+    expect(restore(target, tmp_path))
+    assert target.call("ACL", "USERS") == ["default", "shop"]

@@ -25,12 +25,15 @@ Users: TypeAlias = dict[bytes, list[bytes]]
 
 
 def parse_users(lines: Iterable[bytes]) -> Users:
-    """Parse the lines of ACL LIST.
+    """Parse the lines of ACL LIST. Drop Valkey's default rule `alldbs`, which Redis refuses.
 
-    >>> parse_users([b"user shop on ~shop:* +get"])
+    >>> parse_users([b"user shop on ~shop:* alldbs +get"])
     {b'shop': [b'on', b'~shop:*', b'+get']}
     """
-    return {words[1]: words[2:] for words in (line.split(b" ") for line in lines)}
+    return {
+        name: [rule for rule in rules if rule != b"alldbs"]
+        for _, name, *rules in (line.split(b" ") for line in lines)
+    }
 
 
 def format_users(users: Users) -> bytes:
