@@ -63,6 +63,8 @@ class EntryCommand(CliCommand):
             shorter.params = [each for each in self.params if each.name != "entry"]
             if len(shorter.params) == len(self.params) or _is_mistyped_entry(error, args):
                 raise
+            if _lacks_path(error, ctx.params.get("entry")):
+                raise
             try:
                 rest = CliCommand.parse_args(shorter, ctx, args)
             except click.UsageError:
@@ -87,6 +89,12 @@ def _is_mistyped_entry(error: click.BadParameter, args: Sequence[str]) -> bool:
     word = next((each for each in args if f"'{each}'" in error.message), ":")
     is_path = ("/" in word and "://" not in word) or Path(word).exists()
     return word.isdecimal() or (re.search(r"[:.]", word) is not None and not is_path)
+
+
+def _lacks_path(error: click.BadParameter, entry: Address | None) -> bool:
+    """Return whether an address was given without the path after it, for which it must not pass."""
+    needs_path = error.param is not None and isinstance(error.param.type, click.Path)
+    return needs_path and entry is not None and "/" not in entry.host
 
 
 def describe_folder(folder: Path) -> str:
