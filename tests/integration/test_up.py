@@ -279,6 +279,8 @@ def test_one_shard_with_a_password(command: str, tmp_path: Path) -> None:
                 return str(fields(reply[0])["num-other-sentinels"])
 
             wait_until(lambda: count_others() == "2", "sentinels that know each other", LIMIT)
+        files = (tmp_path / "cluster").glob("*/sentinel.conf")
+        assert [path.stat().st_mode & 0o77 for path in files] == [0, 0, 0]
         listener(port).kill()
         run.wait_for(f"127.0.0.1:{port + 1} replaced 127.0.0.1:{port} after")
         with Client(("127.0.0.1", port + 1)) as client:

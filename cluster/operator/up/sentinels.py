@@ -58,7 +58,7 @@ def prepare(folder: Path, plan: ClusterPlan) -> None:
         home.mkdir(parents=True, exist_ok=True)
         path = home / CONFIG_NAME
         if not path.exists():
-            replace_file(str(path), describe(plan, address).encode())
+            replace_file(str(path), describe(plan, address).encode(), 0o600)  # for the password
 
 
 def read_password(path: Path) -> str:
