@@ -80,8 +80,9 @@ def test_a_disabled_command_aborts_a_transaction(cluster: Cluster) -> None:
 
 def test_who_may_use_the_routers_commands(cluster: Cluster, admin: Client) -> None:
     requests = (
-        ("CLUSTER", "TRANSACTION", "id", "TRY", "", "", "RELEASE", ""),
-        ("CLUSTER", "TRANSACTION_RO", "id", "TRY", "", "", "RELEASE", ""),
+        # Shared locks alone, as a backup takes them, need no right to keys.
+        ("CLUSTER", "TRANSACTION", "id", "TRY", "", "0", "RELEASE", ""),
+        ("CLUSTER", "TRANSACTION_RO", "id", "TRY", "", "0", "RELEASE", ""),
         ("CLUSTER", "TRANSACTION_FORGET", "id"),
         ("CLUSTER", "TRANSACTION_STATUS", 0, "id"),
         ("CLUSTER", "COMPLETIONS", "OPEN"),

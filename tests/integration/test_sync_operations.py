@@ -34,7 +34,7 @@ def test_check_and_top_follow_a_shard_that_loses_a_member_for_good(tmp_path: Pat
         master.call("SET", "order:1", "paid")
 
         def check() -> tuple[bool, str, set[str]]:
-            found = read_json("cluster", "check", master.endpoint)
+            found = read_json("cluster", "check", master.endpoint, "--ignore", "placement")
             kinds = {finding["kind"] for finding in found["findings"]} - {"unreachable", "state"}
             return found["ok"], found["shards"][0]["guarantee"], kinds
 
@@ -80,7 +80,7 @@ def test_sentinels_that_have_lost_their_files_become_voters_again() -> None:
 def test_check_names_a_replica_of_redis() -> None:
     with Cluster.of([NODE, require_oracle()], sync_replication=True) as cluster:
         master = cluster.form(1, {1: 0}).monitor().masters[0]
-        found = read_json("cluster", "check", master.endpoint)
+        found = read_json("cluster", "check", master.endpoint, "--ignore", "placement")
         assert found["shards"][0]["guarantee"] == "disk"
         assert {"asynchronous", "sole-member"} <= {each["kind"] for each in found["findings"]}
 

@@ -218,9 +218,10 @@ def test_terminal_is_left_clean(cluster: Sequence[ClusterNode], end: bytes | int
         os.close(far_end)
 
 
-def test_the_default_is_the_cluster_of_up(node: ServerProcess, tmp_path: Path) -> None:
+def test_a_cluster_of_up_that_is_not_running_is_named(tmp_path: Path) -> None:
+    """Another server may have its port by now."""
     folder = tmp_path / "sentrio-cluster"
     folder.mkdir()
-    (folder / "up.json").write_text(json.dumps({"shards": 1, "replicas": 0, "port": node.port}))
-    printed = subprocess.check_output([*SENTRIO, "top", "--json"], cwd=tmp_path)
-    assert [each["address"] for each in json.loads(printed)["nodes"]] == [f"127.0.0.1:{node.port}"]
+    (folder / "up.json").write_text(json.dumps({"shards": 1, "replicas": 0, "port": 7000}))
+    done = subprocess.run([*SENTRIO, "top"], cwd=tmp_path, capture_output=True, check=False)
+    assert (done.returncode, b"is not running" in done.stderr) == (3, True), done.stderr

@@ -42,6 +42,8 @@ async def find_node(topology: Topology, text: str) -> str:
         raise Refused(
             f"'{text}' matches {len(found)} nodes: {names}. Use host:port, or more of the ID."
         )
+    if "://" in text:  # which may have a password, and so is not repeated
+        raise Refused("Only ENTRY may be a URL. Name this node by its ID or by host:port.")
     close = suggest_name(topology, text)
     raise Refused(
         f"The cluster has no node '{text}'."

@@ -9,12 +9,17 @@ from __future__ import annotations
 
 import hashlib
 import json
+import time
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
+from typing import Final
 
 from sentrio.node.system.replacement import read_file, replace_file
+
+MAX_AGE_SECONDS: Final = 24 * 3600
+"""A target may be in use again after this long, so writing to it needs a new decision."""
 
 
 @dataclass(slots=True)
@@ -48,13 +53,14 @@ class CheckpointFile:
         self.path = folder / f"restore-{target[:16]}.json"
 
     def load(self) -> Checkpoint | None:
-        """Return the checkpoint of an unfinished restore, or None if there is no readable one."""
+        """Return the checkpoint of an unfinished restore, or None if there is no recent one."""
         for path in sorted(self.path.parent.glob("restore-*.json")):
             with suppress(OSError, ValueError, KeyError, TypeError):
                 document = json.loads(read_file(str(path)))
                 if not self._ids.isdisjoint(document["target"]):
                     self.path = path
-                    if document["backup"] == self._digest:
+                    is_recent = time.time() - path.stat().st_mtime < MAX_AGE_SECONDS
+                    if is_recent and document["backup"] == self._digest:
                         return Checkpoint(**document["checkpoint"])
         return None
 

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from sentrio.cluster.machine.slots import key_slot
+from sentrio.cluster.operator.tool.backup import checkpoint
 from sentrio.cluster.operator.tool.backup.batching import (
     BATCH_BYTES,
     MAX_WRITE_BYTES,
@@ -155,3 +157,12 @@ def test_a_deadline_of_zero_is_not_taken_for_none() -> None:
     batches = build([Record(0, b"key", b"value", 0, None, None)])
     assert list_requests(batches) == [[b"SET", b"key", b"value", b"PXAT", b"1"]]
     assert batches[0].persistent == 0
+
+
+def test_an_old_checkpoint_is_not_continued(tmp_path: Path) -> None:
+    file = checkpoint.CheckpointFile(tmp_path, "digest", {"node"})
+    file.save(checkpoint.Checkpoint(["history"], keys=5))
+    assert file.load() is not None
+    then = file.path.stat().st_mtime - checkpoint.MAX_AGE_SECONDS
+    os.utime(file.path, (then, then))
+    assert file.load() is None
