@@ -6,14 +6,14 @@ from collections.abc import Mapping
 
 import pytest
 
-from sentrio.cluster.operator.top.probes import NodeProbe
-from sentrio.cluster.operator.top.reading import REFUSED, arrange, describe, describe_version
-from sentrio.cluster.operator.top.survey import Severity
+from sentrio.cluster.operator.observer.probes import REFUSED, NodeProbe
+from sentrio.cluster.operator.observer.reading import arrange, describe, describe_version
+from sentrio.cluster.operator.observer.survey import Severity
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.info import count_keys, list_replicas
 from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import SystemNetwork
-from tests.unit.cluster.top.surveys import at, change, make_cluster
+from tests.unit.cluster.observer.surveys import at, change, make_cluster
 
 
 def probe(info: Mapping[str, str], fault: str = "") -> NodeProbe:

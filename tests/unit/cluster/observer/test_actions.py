@@ -7,12 +7,12 @@ from dataclasses import replace
 import pytest
 
 from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.top.actions import choose_method, choose_replica, plan_failover
-from sentrio.cluster.operator.top.observer import DeploymentObserver
-from sentrio.cluster.operator.top.survey import Severity, Survey
+from sentrio.cluster.operator.observer.actions import choose_method, choose_replica, plan_failover
+from sentrio.cluster.operator.observer.observer import DeploymentObserver
+from sentrio.cluster.operator.observer.survey import Severity, Survey
 from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import SystemNetwork
-from tests.unit.cluster.top.surveys import at, change, make_cluster
+from tests.unit.cluster.observer.surveys import at, change, make_cluster
 
 
 def choose(survey: Survey, port: int) -> tuple[int, int]:

@@ -1,9 +1,10 @@
-"""The processes of the running cluster, for the display (see `top/owner.py`)."""
+"""The processes of the running cluster, as a :class:`.owner.ProcessOwner`."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import trio
 
@@ -17,11 +18,14 @@ POLL_INTERVAL_SECONDS: Final = 0.2
 class SupervisedProcesses:
     """The processes that a supervisor has started.
 
-    ``formed`` is set when the cluster has been formed.
+    ``formed`` is set when the cluster has been formed. ``paused`` has the processes that the
+    supervisor has paused, and ``router`` the router's address, if there is one.
     """
 
     def __init__(self, folder: Path) -> None:
         self.formed = trio.Event()
+        self.paused: set[Address] = set()
+        self.router: Address | None = None
         self._folder = folder
         self._ends: dict[Address, str] = {}
         self._changed = trio.Event()
@@ -42,6 +46,16 @@ class SupervisedProcesses:
         """Trigger a refresh of the process list, since a process may have started or exited."""
         self._changed.set()
 
+    def _accept(self, found: Mapping[str, Any]) -> None:
+        routers = [found["router"]] if found["router"] else []
+        processes = {
+            Address(process["host"], process["port"]): process
+            for process in (*found["nodes"], *found["sentinels"], *routers)
+        }
+        self._ends = {address: process["ended"] or "" for address, process in processes.items()}
+        self.paused = {address for address, process in processes.items() if process["is_paused"]}
+        self.router = next((Address(each["host"], each["port"]) for each in routers), None)
+
     async def follow(self) -> None:
         """Keep the state of the processes up to date until they are being stopped.
 
@@ -52,10 +66,7 @@ class SupervisedProcesses:
             while True:
                 self._changed = trio.Event()
                 found = await control.ask("processes")
-                self._ends = {
-                    Address(process["host"], process["port"]): process["ended"] or ""
-                    for process in (*found["nodes"], *found["sentinels"])
-                }
+                self._accept(found)
                 if found["state"] == "stopping":
                     return
                 if found["state"] == "starting":

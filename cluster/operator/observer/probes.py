@@ -7,12 +7,15 @@ process exits, without polling more often.
 from __future__ import annotations
 
 import contextlib
+import errno
 import math
+import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 import trio
 
+from sentrio.cluster.operator.deployment.guarantees import UNAVAILABLE_STATES
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Request
 from sentrio.node.client.connection import AsyncConnection
@@ -24,16 +27,18 @@ FAST_POLL_INTERVAL_SECONDS: Final = 0.1
 """The interval between polls of a failed master's replicas."""
 UNRESPONSIVE_AFTER_SECONDS: Final = 1.0
 """A poll that stays unanswered for this long counts as a failure."""
+REFUSED: Final = os.strerror(errno.ECONNREFUSED)
 SECTIONS: Final = ("memory", "stats", "replication", "keyspace", "clients", "persistence")
 """The sections of INFO that are shown."""
 
 
 class ServerProbe:
-    """Polls one server every ``interval`` seconds.
+    """Polls one server every ``interval`` seconds, which may be changed.
 
     ``silent_since`` is when the server stopped answering, by trio's clock: when its connection
-    closed, or when the first unanswered poll was sent. ``fault`` is the error. ``fallback`` is a
-    connection with other credentials, used if the server refuses the first.
+    closed, or when the first unanswered poll was sent. ``fault`` is the error. ``polled_at`` is
+    when the last answered poll was sent, and ``round_trip`` how many seconds it took. ``fallback``
+    is a connection with other credentials, used if the server refuses the first.
     """
 
     def __init__(
@@ -47,11 +52,13 @@ class ServerProbe:
         self.silent_since: float | None = None
         self.fault = ""
         self.has_answered = False
+        self.polled_at = 0.0
+        self.round_trip = 0.0
+        self.interval = interval
         self.is_fast_polling = False
         self.scope = trio.CancelScope()
         self._connection = connection
         self._fallback = fallback
-        self._interval = interval
         self._on_change = on_change
         self._asked_at: float | None = None
         self._sleep_scope = trio.CancelScope()
@@ -63,6 +70,12 @@ class ServerProbe:
     def accept(self, replies: Sequence[Reply]) -> bool:
         """Store the replies. Return whether they show a change that warrants a new survey."""
         raise NotImplementedError
+
+    @property
+    def has_exited(self) -> bool:
+        """Whether the fault is that of a process that has ended, and not of one that hangs."""
+        signs = (REFUSED, os.strerror(errno.ECONNRESET), "connection closed")
+        return any(sign in self.fault for sign in signs)
 
     def has_result(self, now: float) -> bool:
         """Return whether the server has answered, failed, or not answered in time."""
@@ -77,11 +90,15 @@ class ServerProbe:
             return now - (since or self._asked_at)
         return None
 
+    def poll_now(self) -> None:
+        """Poll at once, or as soon as the poll in progress has ended."""
+        self._sleep_scope.cancel()
+
     def poll_fast(self) -> None:
         """Poll now, and at the fast interval until ``is_fast_polling`` is reset."""
         if not self.is_fast_polling:
             self.is_fast_polling = True
-            self._sleep_scope.cancel()
+            self.poll_now()
 
     async def run(self) -> None:
         """Poll until ``scope`` is cancelled."""
@@ -95,6 +112,7 @@ class ServerProbe:
 
     async def _ask(self) -> None:
         asked_at = self._asked_at = trio.current_time()
+        self._sleep_scope = trio.CancelScope()
         try:
             replies = await self._connection.pipeline(self.build_requests())
             if _is_refused(replies[0]) and self._fallback is not None:
@@ -113,6 +131,7 @@ class ServerProbe:
             self.silent_since = None
             self.fault = ""
             self.has_answered = True
+            self.polled_at, self.round_trip = asked_at, trio.current_time() - asked_at
             is_new |= self.accept(replies)
         self._asked_at = None
         if is_new:
@@ -121,10 +140,10 @@ class ServerProbe:
     async def _wait(self) -> None:
         """Wait until the next poll is due, or until the server closes the connection."""
         now = trio.current_time()
-        interval = FAST_POLL_INTERVAL_SECONDS if self.is_fast_polling else self._interval
+        interval = FAST_POLL_INTERVAL_SECONDS if self.is_fast_polling else self.interval
         # All probes wake at the same moments, which is cheaper than staggered wakeups.
         due = (math.floor(now / interval) + 1) * interval
-        self._sleep_scope = trio.CancelScope(deadline=due)
+        self._sleep_scope.deadline = due
         with self._sleep_scope:
             await self._connection.wait_closed()
             # The server may just have closed an idle connection. If the next poll fails, this was
@@ -139,9 +158,9 @@ def _is_refused(reply: Reply) -> bool:
 class NodeProbe(ServerProbe):
     """Polls a node with INFO and, in cluster mode, CLUSTER INFO.
 
-    ``lines`` is the node's last CLUSTER NODES, and ``own`` its own line there. They are refreshed
-    only while ``is_view_source`` is set. ``writable_since`` is when the node was first seen to
-    accept writes, or None while it does not.
+    ``lines`` is the node's CLUSTER NODES, if the last poll asked for it: during a failure, and
+    while ``is_view_source`` is set. ``own`` is its own line, as last seen. ``master_since`` is when
+    it was first seen as a master, and ``writable_since`` when it was first seen to accept writes.
     """
 
     def __init__(
@@ -154,6 +173,7 @@ class NodeProbe(ServerProbe):
         self.lines: Sequence[NodeLine] = ()
         self.own: NodeLine | None = None
         self.is_view_source = False
+        self.master_since: float | None = None
         self.writable_since: float | None = None
         self._accepts_sections = True
 
@@ -167,6 +187,12 @@ class NodeProbe(ServerProbe):
         """The node's `role`: `master`, `slave`, or empty if it never answered."""
         return self.info.get("role", "")
 
+    @property
+    def is_master_down(self) -> bool:
+        """Whether this replica knows that the cluster has agreed on its master's failure."""
+        master = self.own.master if self.own else ""
+        return any(line.id == master and "fail" in line.flags for line in self.lines)
+
     def build_requests(self) -> Sequence[Request]:
         # The first answer after a failure may come from a restarted process.
         is_new = not self.server or self.silent_since is not None
@@ -174,7 +200,10 @@ class NodeProbe(ServerProbe):
         asked: list[Request] = [("INFO", *sections) if self._accepts_sections else ("INFO",)]
         if self.is_cluster or not self.server:
             asked.append(("CLUSTER", "INFO"))
-            if self.is_view_source or not self.server:
+            is_failing = any(
+                get_integer(self.cluster, f"cluster_slots_{flag}") for flag in ("pfail", "fail")
+            )
+            if self.is_view_source or self.is_fast_polling or is_failing or not self.server:
                 asked.append(("CLUSTER", "NODES"))
         return asked
 
@@ -184,20 +213,31 @@ class NodeProbe(ServerProbe):
             self._accepts_sections = False
             self.server = {}
             return False
-        before = self.role, self.cluster.get("cluster_state")
+        before = self._summarize()
         self.info = parse_info(replies[0])
         if "run_id" in self.info:
             self.server = self.info
         self.cluster = parse_info(replies[1]) if self.is_cluster else {}
+        self.lines = ()
         if self.is_cluster and len(replies) > 2:
             with contextlib.suppress(NotClusterNodes):
                 view = parse_view(replies[2])
                 self.own, self.lines = view.own, list(view.lines.values())
-        if self.role != "master" or self.cluster.get("cluster_state", "ok") != "ok":
-            self.writable_since = None
-        elif self.writable_since is None:
-            self.writable_since = trio.current_time()
-        return before != (self.role, self.cluster.get("cluster_state"))
+        now = trio.current_time()
+        self.master_since = (self.master_since or now) if self.role == "master" else None
+        is_serving = self.info.get("sync_state") not in UNAVAILABLE_STATES
+        is_writable = self.master_since and is_serving and self._is_cluster_up
+        self.writable_since = (self.writable_since or now) if is_writable else None
+        return before != self._summarize()
+
+    @property
+    def _is_cluster_up(self) -> bool:
+        return self.cluster.get("cluster_state", "ok") == "ok"
+
+    def _summarize(self) -> tuple[object, ...]:
+        """Return the facts whose change warrants a new survey at once."""
+        has_view = self.is_view_source and bool(self.lines)
+        return self.role, self._is_cluster_up, self.writable_since, self.is_master_down, has_view
 
 
 def read_master(info: Mapping[str, str]) -> Address | None:

@@ -4,9 +4,15 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from sentrio.cluster.operator.top.changes import RECENT, compare
-from sentrio.cluster.operator.top.survey import CONNECTING, LINK_DOWN, ServerRole, Severity, Survey
-from tests.unit.cluster.top.surveys import MOMENT, at, change, make_cluster, make_failover
+from sentrio.cluster.operator.observer.changes import RECENT, compare
+from sentrio.cluster.operator.observer.survey import (
+    CONNECTING,
+    LINK_DOWN,
+    ServerRole,
+    Severity,
+    Survey,
+)
+from tests.unit.cluster.observer.surveys import MOMENT, at, change, make_cluster, make_failover
 
 
 def show_event(before: Survey, after: Survey) -> list[str]:

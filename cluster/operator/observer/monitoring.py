@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from sentrio.cluster.operator.deployment.sentinels import DOWN_FLAGS
-from sentrio.cluster.operator.top.survey import LogEvent, Severity
+from sentrio.cluster.operator.observer.failovers import Milestone
+from sentrio.cluster.operator.observer.survey import LogEvent, Severity
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, parse_pairs
 
@@ -27,16 +28,30 @@ SHOWN_EVENTS: Final = (
 of a failover.
 """
 ALARMS: Final = ("+odown", "-failover-abort", "+tilt")
+MILESTONES: Final = {
+    "+sdown": Milestone.SUSPECTED,
+    "+odown": Milestone.DOWN,
+    "+elected-leader": Milestone.ELECTED,
+    "+promoted-slave": Milestone.PROMOTED,
+    "+switch-master": Milestone.PROMOTED,
+    "-failover-abort": Milestone.ABORTED,
+    "-sdown": Milestone.RECOVERED,
+}
+"""By the prefix of an event's name."""
 
 
 @dataclass(frozen=True, slots=True)
 class MasterStatus:
-    """A master that a sentinel monitors. ``cluster`` is empty if it is not part of one."""
+    """A master that a sentinel monitors. ``cluster`` is empty if it is not part of one.
+
+    The sentinel suspects it after ``timeout`` seconds of silence.
+    """
 
     name: str
     address: Address
     flags: frozenset[str]
     cluster: str = ""
+    timeout: float = 0.0
 
     @property
     def is_down(self) -> bool:
@@ -59,6 +74,7 @@ def read_masters(reply: Reply) -> list[MasterStatus]:
             address=_address(fields),
             flags=frozenset(fields["flags"].split(",")),
             cluster=fields.get("cluster", ""),
+            timeout=int(fields.get("down-after-milliseconds", 0)) / 1000,
         )
         for fields in map(parse_pairs, reply)
     ]
@@ -80,6 +96,24 @@ def read_event(message: Reply) -> LogEvent | None:
     return LogEvent(
         dt.datetime.now().astimezone(), f"sentinel: {channel} {shorten(payload)}", level
     )
+
+
+def read_milestone(message: Reply) -> tuple[Milestone, Address] | None:
+    """Return the step of a failover that a sentinel has published, and the old master's address."""
+    if not isinstance(message, list) or message[0] != b"pmessage":
+        return None
+    channel, payload = (word.decode(errors="replace") for word in message[2:4])
+    words = payload.split(" ")
+    if channel == "+switch-master":  # NAME OLD-HOST OLD-PORT NEW-HOST NEW-PORT
+        address = words[1:3]
+    elif channel == "+promoted-slave":  # slave NAME HOST PORT @ MASTER-NAME HOST PORT
+        address = words[6:8]
+    else:  # ROLE NAME HOST PORT ...
+        address = words[2:4] if words[0] == "master" else []
+    for prefix, milestone in MILESTONES.items():
+        if channel.startswith(prefix) and len(address) == 2 and address[1].isdecimal():
+            return milestone, Address(address[0], int(address[1]))
+    return None
 
 
 def shorten(payload: str) -> str:

@@ -11,8 +11,8 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.top.observer import DeploymentObserver
-from sentrio.cluster.operator.top.survey import NodeStatus, ServerRole, Survey
+from sentrio.cluster.operator.observer.observer import DeploymentObserver
+from sentrio.cluster.operator.observer.survey import NodeStatus, ServerRole, Survey
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.errors import ErrorReply, Unreachable
@@ -22,6 +22,9 @@ SLOW_LOG_LENGTH: Final = 128
 FAILOVER_TIMEOUT_SECONDS: Final = 30.0
 """Seconds until a planned failover must be complete."""
 POLL_INTERVAL_SECONDS: Final = 0.1
+
+Caller = Callable[..., Awaitable[Reply]]
+"""Takes an address and a request's words, like :meth:`DeploymentObserver.call`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,11 +36,15 @@ class PendingAction:
     warning: str = ""
 
 
-def plan_failover(observer: DeploymentObserver, node: NodeStatus) -> PendingAction:
+def plan_failover(
+    observer: DeploymentObserver, node: NodeStatus, call: Caller | None = None
+) -> PendingAction:
     """Return the action that promotes ``node``, or its best replica if it is a master.
 
-    Raises Refused if there is no suitable replica.
+    ``call`` sends its requests in place of the observer. Raises Refused if there is no suitable
+    replica.
     """
+    call = call or observer.call
     survey = observer.survey
     replica, master = choose_replica(survey, node)
     question = f"Promote {replica.address} in place of {master.address}?"
@@ -48,22 +55,23 @@ def plan_failover(observer: DeploymentObserver, node: NodeStatus) -> PendingActi
         )
     if survey.is_cluster:
         how = choose_method(survey, master)
-        requests = [(replica.address, ("CLUSTER", "FAILOVER", *how))]
+        work = partial(_send, call, replica.address, "CLUSTER", "FAILOVER", *how)
     elif monitor := observer.find_monitor(master.address):
         sentinel, name = monitor
         question = f"Replace the master {master.address}?"
         warning = "The sentinels choose the replica."
-        requests = [(sentinel, ("SENTINEL", "FAILOVER", name))]
+        work = partial(_send, call, sentinel, "SENTINEL", "FAILOVER", name)
     elif observer.sentinels and not survey.sentinels:
         raise Refused("The sentinels have not been found yet. Try again in a moment.")
     else:
         others = [n.address for n in survey.replicas_of(master.address) if n != replica]
-        return PendingAction(
-            question,
-            partial(_fail_over_standalone, observer, master, replica.address, others),
-            warning,
-        )
-    return PendingAction(question, partial(_request, observer, master.address, requests), warning)
+        work = partial(_fail_over_standalone, call, master, replica.address, others)
+
+    async def execute() -> None:
+        observer.expect_failover(master.address)
+        await work()
+
+    return PendingAction(question, execute, warning)
 
 
 def choose_replica(survey: Survey, node: NodeStatus) -> tuple[NodeStatus, NodeStatus]:
@@ -92,40 +100,31 @@ def choose_method(survey: Survey, master: NodeStatus) -> tuple[str, ...]:
     return ("FORCE",) if 2 * sum(n.is_reachable for n in voters) > len(voters) else ("TAKEOVER",)
 
 
-async def _request(
-    observer: DeploymentObserver, master: Address, requests: Sequence[tuple[Address, Sequence[str]]]
-) -> None:
-    observer.expect_failover(master)
-    for address, words in requests:
-        await _send(observer, address, *words)
-
-
-async def _send(observer: DeploymentObserver, address: Address, *words: str | int) -> None:
+async def _send(call: Caller, address: Address, *words: str | int) -> None:
     try:
-        await observer.call(address, *words)
+        await call(address, *words)
     except ErrorReply as error:
         raise Failed(f"{address}: {error.text}") from None
 
 
 async def _fail_over_standalone(
-    observer: DeploymentObserver, master: NodeStatus, new: Address, others: Sequence[Address]
+    call: Caller, master: NodeStatus, new: Address, others: Sequence[Address]
 ) -> None:
     """Replace a master that is neither in a cluster nor monitored by sentinels."""
-    observer.expect_failover(master.address)
     if master.is_reachable:
-        await _send(observer, master.address, "FAILOVER", "TO", new.host, new.port)
+        await _send(call, master.address, "FAILOVER", "TO", new.host, new.port)
     else:
-        await _send(observer, new, "REPLICAOF", "NO", "ONE")
+        await _send(call, new, "REPLICAOF", "NO", "ONE")
     with trio.move_on_after(FAILOVER_TIMEOUT_SECONDS) as scope:
         while True:
-            if parse_info(await observer.call(new, "INFO", "replication")).get("role") == "master":
+            if parse_info(await call(new, "INFO", "replication")).get("role") == "master":
                 break
             await trio.sleep(POLL_INTERVAL_SECONDS)
     if scope.cancelled_caught:
         raise Failed(f"{new} did not become a master within {FAILOVER_TIMEOUT_SECONDS:g} s.")
     for address in others:
         try:
-            await _send(observer, address, "REPLICAOF", new.host, new.port)
+            await _send(call, address, "REPLICAOF", new.host, new.port)
         except Unreachable:
             continue
 
@@ -140,9 +139,9 @@ class Listing:
     remark: str = ""
 
 
-async def read_slow_log(observer: DeploymentObserver, address: Address) -> Listing:
+async def read_slow_log(call: Caller, address: Address) -> Listing:
     """Return the slow log, the latest entry first. Raises ErrorReply, Unreachable."""
-    reply = await observer.call(address, "SLOWLOG", "GET", SLOW_LOG_LENGTH)
+    reply = await call(address, "SLOWLOG", "GET", SLOW_LOG_LENGTH)
     rows = [_describe_entry(entry) for entry in reply]
     columns = ("time", "took#", "client", "command")
     return Listing(f"Slow log of {address}", columns, rows, "The slow log is empty.")
@@ -155,9 +154,9 @@ def _describe_entry(entry: Sequence[Reply]) -> list[str]:
     return [f"{at:%H:%M:%S}", f"{entry[2] / 1000:.1f} ms", client, command]
 
 
-async def read_clients(observer: DeploymentObserver, address: Address) -> Listing:
+async def read_clients(call: Caller, address: Address) -> Listing:
     """Return the clients, the most recently active first. Raises ErrorReply, Unreachable."""
-    reply = await observer.call(address, "CLIENT", "LIST")
+    reply = await call(address, "CLIENT", "LIST")
     clients = [
         dict(word.partition("=")[::2] for word in line.split(" "))
         for line in _as_text(reply).splitlines()

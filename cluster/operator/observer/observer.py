@@ -16,21 +16,25 @@ from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.deployment.hello import HELLO_CHANNEL
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.routers import RouterReport, fetch_routers
-from sentrio.cluster.operator.top.changes import compare
-from sentrio.cluster.operator.top.failovers import DetectedFailover, FailoverDetector
-from sentrio.cluster.operator.top.monitoring import read_masters
-from sentrio.cluster.operator.top.nodes import PROBE_INTERVAL_SECONDS, NodeTracker
-from sentrio.cluster.operator.top.owner import ProcessOwner
-from sentrio.cluster.operator.top.probes import get_integer, read_master
-from sentrio.cluster.operator.top.reading import (
+from sentrio.cluster.operator.observer.changes import compare
+from sentrio.cluster.operator.observer.failovers import (
+    DetectedFailover,
+    FailoverDetector,
+    Milestone,
+)
+from sentrio.cluster.operator.observer.monitoring import read_masters
+from sentrio.cluster.operator.observer.nodes import PROBE_INTERVAL_SECONDS, NodeTracker
+from sentrio.cluster.operator.observer.owner import ProcessOwner
+from sentrio.cluster.operator.observer.probes import get_integer, read_master
+from sentrio.cluster.operator.observer.reading import (
     arrange,
     list_warnings,
     read_node,
     read_router,
     read_sentinel,
 )
-from sentrio.cluster.operator.top.sentinels import SentinelTracker
-from sentrio.cluster.operator.top.survey import (
+from sentrio.cluster.operator.observer.sentinels import SentinelTracker
+from sentrio.cluster.operator.observer.survey import (
     FailoverEvent,
     LogEvent,
     NodeStatus,
@@ -48,6 +52,12 @@ from sentrio.node.system.network import Connector
 
 DEBOUNCE_SECONDS: Final = 0.05
 """How long to wait for more replies after a poll or a change, before building a survey."""
+IDLE_INTERVAL_SECONDS: Final = 15.0
+"""The interval between polls while nobody is watching. Exits and events are still seen at once."""
+ALERT_SECONDS: Final = 20.0
+"""How long after a change the nodes are polled at the normal interval, although nobody watches."""
+SETTLING_TIME: Final = dt.timedelta(seconds=1)
+REENTRY_INTERVAL_SECONDS: Final = 5.0
 MAX_FAILOVERS: Final = 50
 MAX_EVENTS: Final = 200
 
@@ -80,7 +90,12 @@ class DeploymentObserver:
         self._anonymous_pool = NodePool(network, entries[0], Credentials(), timeout)
         is_kept = owner.owns if owner is not None else lambda _: False
         self._nodes = NodeTracker(self._pool, is_kept, self._wake)
-        self._sentinels = SentinelTracker(self._pool, self._anonymous_pool, self._wake, self._emit)
+        self._sentinels = SentinelTracker(
+            self._pool, self._anonymous_pool, self._wake, self._emit, self._note_milestone
+        )
+        self._watched_until = math.inf
+        self._changed_at = -math.inf
+        self._interval = PROBE_INTERVAL_SECONDS
         self._routers: list[RouterReport] | None = None  # None until the nodes were first asked
         self._detector = FailoverDetector()
         self._failovers: deque[FailoverEvent] = deque(maxlen=MAX_FAILOVERS)
@@ -107,6 +122,12 @@ class DeploymentObserver:
         """Measure the next failover of a master from now on, because the operator requests it."""
         self._detector.expect(master, trio.current_time())
         self._wake()
+
+    def poll_normally_for(self, seconds: float) -> None:
+        """Poll rarely once this time has passed, which costs little. By default, it never does."""
+        self._watched_until = trio.current_time() + seconds
+        if seconds and self._interval > PROBE_INTERVAL_SECONDS:
+            self._changed.set()
 
     async def enter(self) -> None:
         """Determine whether the first entry is a node or a sentinel, and count the sentinels.
@@ -162,16 +183,12 @@ class DeploymentObserver:
                 for address in self._known_sentinels:
                     self._sentinels.add(address, "", nursery)
                 nursery.start_soon(self._sentinels.find, self._nodes.answering, nursery)
-                nursery.start_soon(self._sentinels.listen)
+                nursery.start_soon(self._reenter, nursery)
                 nursery.start_soon(self._load_history)
                 nursery.start_soon(self._poll_routers)
                 while True:
-                    due = (
-                        math.floor(trio.current_time() / PROBE_INTERVAL_SECONDS + 1)
-                        * PROBE_INTERVAL_SECONDS
-                        + DEBOUNCE_SECONDS
-                    )
-                    with trio.move_on_at(due):
+                    turn = math.floor(trio.current_time() / self._interval + 1)
+                    with trio.move_on_at(turn * self._interval + DEBOUNCE_SECONDS):
                         await self._changed.wait()
                         # Several servers often change at the same time.
                         await trio.sleep(DEBOUNCE_SECONDS)
@@ -180,6 +197,19 @@ class DeploymentObserver:
         finally:
             self._pool.close()
             self._anonymous_pool.close()
+
+    async def _reenter(self, nursery: trio.Nursery) -> None:
+        """Start over from an entry if only that answers: its name may lead to new addresses."""
+        while True:
+            await trio.sleep(REENTRY_INTERVAL_SECONDS)
+            for entry in self._entries:
+                with contextlib.suppress(ErrorReply, Unreachable):
+                    if not self._nodes.answering() and entry not in self._nodes.probes:
+                        await self._pool.call(entry, "INFO", "server")
+                        await trio.sleep(2 * PROBE_INTERVAL_SECONDS)  # for the probes to answer
+                        if not self._nodes.answering():
+                            self._nodes.clear()
+                            self._nodes.add(entry, nursery)
 
     async def _load_history(self) -> None:
         """Add the failovers that the sentinels recorded before this run."""
@@ -210,11 +240,30 @@ class DeploymentObserver:
             self._routers = (self._routers or []) if found is None else found
             if is_first:
                 self._wake()
-            await trio.sleep_until(now + PROBE_INTERVAL_SECONDS)
+            while trio.current_time() < now + self._interval:  # noqa: ASYNC110 (it may shrink)
+                await trio.sleep(PROBE_INTERVAL_SECONDS)
 
     def _wake(self) -> None:
         """Build a survey now, because something has changed."""
+        self._changed_at = trio.current_time()
         self._changed.set()
+
+    def _note_milestone(self, milestone: Milestone, master: Address, timeout: float) -> None:
+        master = self._nodes.resolve(master)
+        self._detector.note(milestone, master, trio.current_time(), timeout)
+        for probe in self._nodes.probes.values():
+            followed = read_master(probe.info)
+            if followed is not None and self._nodes.resolve(followed) == master:
+                probe.poll_now()
+        self._wake()
+
+    def _set_interval(self, now: float) -> None:
+        is_idle = now > max(self._watched_until, self._changed_at + ALERT_SECONDS)
+        self._interval = IDLE_INTERVAL_SECONDS if is_idle else PROBE_INTERVAL_SECONDS
+        for probe in self._nodes.probes.values():
+            if probe.interval > self._interval:
+                probe.poll_now()
+            probe.interval = self._interval
 
     def _emit(self, event: LogEvent) -> None:
         self._events.appendleft(event)
@@ -225,7 +274,8 @@ class DeploymentObserver:
         """Discover servers, recognize failovers, and publish a survey once all nodes are polled."""
         now = trio.current_time()
         self._nodes.discover(nursery, now)
-        self._nodes.poll_fast(now, self._detector.requested)
+        self._set_interval(now)
+        self._nodes.poll_fast(now, self._detector.expected)
         self._sentinels.discover(nursery)
         for promotion in self._detector.observe(self._nodes.collect_observations(now), now):
             self._report(promotion)
@@ -246,11 +296,11 @@ class DeploymentObserver:
             on_survey(self.survey)
 
     def _report(self, promotion: DetectedFailover) -> None:
-        now = _now()
-        old, new, seconds = str(promotion.old), str(promotion.new), promotion.seconds
-        self._failovers.appendleft(FailoverEvent(now, old, new, seconds, promotion.is_planned))
-        took = "" if seconds is None else f" after {seconds:.2f} s"
-        self._emit(LogEvent(now, f"{new} replaced {old}{took}"))
+        old, new = str(promotion.old), str(promotion.new)
+        failover = FailoverEvent(_now(), old, new, promotion.cause, promotion.phases)
+        self._failovers.appendleft(failover)
+        took = "" if failover.seconds is None else f" after {failover.seconds:.2f} s"
+        self._emit(LogEvent(failover.at, f"{new} replaced {old}{took}"))
 
     def _combine(self, now: float) -> Survey:
         """Return the present state of all servers."""
@@ -262,6 +312,9 @@ class DeploymentObserver:
             for address, probe in self._sentinels.probes.items()
         ]
         routers = self._routers or []
+        # A new master warns of its sentinels and replicas until it has connected to them.
+        promoted = {each.new for each in self._failovers if _now() - each.at < SETTLING_TIME}
+        settled = [node for node in nodes if str(node.address) not in promoted]
         is_any_up = any(router.is_up for router in routers)
         return Survey(
             routers=tuple(
@@ -271,7 +324,7 @@ class DeploymentObserver:
             sentinels=tuple(sorted(sentinels, key=lambda node: node.address)),
             failovers=tuple(self._failovers),
             is_cluster=bool(lines),
-            warnings=tuple(list_warnings(nodes, self._nodes.probes)),
+            warnings=tuple(list_warnings(settled, self._nodes.probes)),
         )
 
     def _read(self, address: Address, line: NodeLine | None, now: float) -> NodeStatus:

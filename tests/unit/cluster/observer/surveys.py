@@ -5,7 +5,14 @@ from __future__ import annotations
 import datetime as dt
 from dataclasses import replace
 
-from sentrio.cluster.operator.top.survey import FailoverEvent, NodeStatus, ServerRole, Survey
+from sentrio.cluster.operator.observer.survey import (
+    Cause,
+    FailoverEvent,
+    NodeStatus,
+    Phase,
+    ServerRole,
+    Survey,
+)
 from sentrio.node.client.address import Address
 from sentrio.node.protocol.slots import SLOTS
 
@@ -55,4 +62,5 @@ def change(survey: Survey, port: int, **fields: object) -> Survey:
 
 def make_failover(old: int, new: int, seconds: float | None = 1.04) -> FailoverEvent:
     """Return a failover between two ports."""
-    return FailoverEvent(MOMENT, str(at(old)), str(at(new)), seconds)
+    phases = () if seconds is None else (Phase("promotion", seconds),)
+    return FailoverEvent(MOMENT, str(at(old)), str(at(new)), Cause.EXITED, phases)

@@ -6,7 +6,7 @@ import datetime as dt
 from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import Enum, IntEnum
-from typing import Final
+from typing import Final, NamedTuple
 
 from sentrio.node.client.address import Address
 from sentrio.node.protocol.slots import SLOTS
@@ -47,7 +47,8 @@ class NodeStatus:
     the server stopped answering, or None. ``detail`` is shown after the state: its duration or
     progress. ``guarantee`` is that of a master's shard, as in `deployment/guarantees.py`. A replica
     has `asynchronous` if it takes no part, ``is_in_sync`` if it is in the in-sync set, and
-    ``is_eligible`` if it may be.
+    ``is_eligible`` if it may be. ``hits`` and ``misses`` count key lookups since the node started,
+    and ``round_trip_ms`` is how long it took to answer the last poll.
 
     The field names are the keys of `sentrio top --json`.
     """
@@ -72,6 +73,9 @@ class NodeStatus:
     guarantee: str = ""
     is_in_sync: bool = False
     is_eligible: bool = False
+    hits: int = 0
+    misses: int = 0
+    round_trip_ms: float = 0.0
 
     @property
     def is_reachable(self) -> bool:
@@ -83,6 +87,12 @@ class NodeStatus:
         """Whether the server stores data, unlike a sentinel or a router."""
         return self.role not in (ServerRole.SENTINEL, ServerRole.ROUTER)
 
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether it is a working replica that has yet to join its in-sync set."""
+        is_well = self.role is ServerRole.REPLICA and self.level is Severity.GOOD
+        return is_well and self.is_eligible and not self.is_in_sync
+
 
 @dataclass(frozen=True, slots=True)
 class LogEvent:
@@ -93,19 +103,45 @@ class LogEvent:
     level: Severity = Severity.GOOD
 
 
+class Cause(Enum):
+    """Why a master was replaced."""
+
+    EXITED = "exited"
+    UNRESPONSIVE = "unresponsive"
+    REQUESTED = "requested"
+    """By the operator of this program."""
+    HANDOVER = "handover"
+    """At the request of another program, or because the master was shutting down."""
+    UNKNOWN = "unknown"
+    """It happened before the observer began."""
+
+    @property
+    def is_planned(self) -> bool:
+        """Whether the master is known to have given up its role while it was working."""
+        return self in (Cause.REQUESTED, Cause.HANDOVER)
+
+
+class Phase(NamedTuple):
+    """A part of a failover: `detection`, `election`, `promotion`, `first write`, or several."""
+
+    name: str
+    seconds: float
+
+
 @dataclass(frozen=True, slots=True)
 class FailoverEvent:
-    """A replica that has replaced its master.
-
-    ``seconds`` is the time from the first sign of the failure until the new master accepted writes,
-    or None if it is not known. A planned failover is one whose old master was reachable.
-    """
+    """A replica that has replaced its master. There are no ``phases`` if the start is unknown."""
 
     at: dt.datetime
     old: str
     new: str
-    seconds: float | None
-    is_planned: bool = False
+    cause: Cause
+    phases: tuple[Phase, ...] = ()
+
+    @property
+    def seconds(self) -> float | None:
+        """The time from the failure or the request until the new master accepted writes."""
+        return sum(phase.seconds for phase in self.phases) if self.phases else None
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import datetime as dt
 from typing import Final
 
-from sentrio.cluster.operator.top.survey import (
+from sentrio.cluster.operator.observer.survey import (
     CONNECTING,
     LINK_DOWN,
     OK,

@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 
 from sentrio.cluster.operator.deployment.hello import parse_hello
-from sentrio.cluster.operator.top.monitoring import read_event, read_masters
-from sentrio.cluster.operator.top.survey import Severity
+from sentrio.cluster.operator.observer.failovers import Milestone
+from sentrio.cluster.operator.observer.monitoring import read_event, read_masters, read_milestone
+from sentrio.cluster.operator.observer.survey import Severity
 from sentrio.node.client.address import Address
-from tests.unit.cluster.top.surveys import at
+from tests.unit.cluster.observer.surveys import at
 
 
 @pytest.mark.parametrize(
@@ -38,6 +39,24 @@ def test_events(channel: str, payload: str, text: str) -> None:
 def test_discovery_is_not_shown() -> None:
     assert read_event([b"pmessage", b"+*", b"+slave", b"slave x"]) is None
     assert read_event([b"psubscribe", b"+*", 1]) is None
+
+
+@pytest.mark.parametrize(
+    ("channel", "payload", "milestone"),
+    [
+        ("+odown", "master shop 127.0.0.1 7000 #quorum 2/2", Milestone.DOWN),
+        ("+promoted-slave", "slave x:7001 x 7001 @ shop 127.0.0.1 7000", Milestone.PROMOTED),
+        ("+switch-master", "shop 127.0.0.1 7000 127.0.0.1 7001", Milestone.PROMOTED),
+        ("-failover-abort-not-elected", "master shop 127.0.0.1 7000", Milestone.ABORTED),
+        ("+sdown", "slave x:7001 x 7001 @ shop 127.0.0.1 7000", None),
+        ("+tilt", "#tilt mode entered", None),
+    ],
+)
+def test_milestones_name_the_old_master(
+    channel: str, payload: str, milestone: Milestone | None
+) -> None:
+    found = read_milestone([b"pmessage", b"+*", channel.encode(), payload.encode()])
+    assert found == (milestone and (milestone, at(7000)))
 
 
 def test_announcements() -> None:

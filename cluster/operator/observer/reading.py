@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import errno
-import os
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Final
 
 from sentrio.cluster.operator.deployment.guarantees import find_sync_problems, read_sync_report
 from sentrio.cluster.operator.deployment.routers import RouterReport
-from sentrio.cluster.operator.top.probes import NodeProbe, ServerProbe, get_integer
-from sentrio.cluster.operator.top.sentinels import SentinelProbe
-from sentrio.cluster.operator.top.survey import (
+from sentrio.cluster.operator.observer.probes import REFUSED, NodeProbe, ServerProbe, get_integer
+from sentrio.cluster.operator.observer.sentinels import SentinelProbe
+from sentrio.cluster.operator.observer.survey import (
     CONNECTING,
     LINK_DOWN,
     OK,
@@ -23,7 +20,6 @@ from sentrio.node.client.address import Address
 from sentrio.node.client.info import count_keys
 from sentrio.node.client.topology import NodeLine
 
-REFUSED: Final = os.strerror(errno.ECONNREFUSED)
 State = tuple[str, str, Severity]
 
 
@@ -79,6 +75,9 @@ def read_node(
         guarantee=sync.guarantee if is_current else "",
         is_in_sync=is_current and sync.is_member,
         is_eligible=is_current and sync.is_eligible,
+        hits=get_integer(info, "keyspace_hits"),
+        misses=get_integer(info, "keyspace_misses"),
+        round_trip_ms=round(1000 * probe.round_trip, 3),
     )
 
 

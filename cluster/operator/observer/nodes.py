@@ -8,8 +8,8 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.top.failovers import NodeObservation, find_orphans
-from sentrio.cluster.operator.top.probes import NodeProbe, read_master
+from sentrio.cluster.operator.observer.failovers import NodeObservation, find_orphans
+from sentrio.cluster.operator.observer.probes import NodeProbe, read_master
 from sentrio.node.client.address import Address
 from sentrio.node.client.info import list_replicas
 from sentrio.node.client.topology import NodeLine
@@ -69,6 +69,13 @@ class NodeTracker:
                 connection, PROBE_INTERVAL_SECONDS, self._on_change
             )
             nursery.start_soon(probe.run)
+
+    def clear(self) -> None:
+        """Forget all nodes."""
+        for address in list(self.probes):
+            self._remove(address)
+        self._aliases.clear()
+        self.lines = ()
 
     def discover(self, nursery: trio.Nursery, now: float) -> None:
         """Add the nodes that others report, and remove those that have left."""
@@ -144,10 +151,9 @@ class NodeTracker:
         if best is not self._view_source:
             if self._view_source is not None:
                 self._view_source.is_view_source = False
-            if self.lines:
-                # Its cached view is stale. The next poll fetches a new one.
-                best.lines = ()
             best.is_view_source = True
+            if not best.lines:
+                best.poll_now()
             self._view_source = best
         if best.lines:
             self.lines = best.lines
@@ -164,6 +170,10 @@ class NodeTracker:
                     address,
                     is_master=probe.role == "master",
                     master=None if master is None else self.resolve(master),
+                    is_master_down=probe.is_master_down,
+                    polled_at=probe.polled_at,
+                    has_exited=probe.has_exited,
+                    master_since=probe.master_since,
                     silent_since=None if silence is None else now - silence,
                     writable_since=probe.writable_since,
                 )

@@ -15,14 +15,16 @@ import trio
 
 from sentrio.cluster.operator.deployment.hello import find_sentinel
 from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.top.monitoring import (
+from sentrio.cluster.operator.observer.failovers import Milestone
+from sentrio.cluster.operator.observer.monitoring import (
     MasterStatus,
     read_event,
     read_masters,
+    read_milestone,
     read_peers,
 )
-from sentrio.cluster.operator.top.probes import ServerProbe
-from sentrio.cluster.operator.top.survey import FailoverEvent, LogEvent
+from sentrio.cluster.operator.observer.probes import ServerProbe
+from sentrio.cluster.operator.observer.survey import Cause, FailoverEvent, LogEvent
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Request, Word, parse_pairs
 from sentrio.node.client.connection import AsyncConnection
@@ -37,7 +39,8 @@ class SentinelTracker:
     """All sentinels that monitor the nodes.
 
     ``pool`` has the credentials of the nodes, and ``anonymous_pool`` none: sentinels often need no
-    password even if the nodes do.
+    password even if the nodes do. ``on_milestone`` gets each step of a failover, with the master's
+    address and the seconds after which the reporting sentinel suspects it.
     """
 
     def __init__(
@@ -46,13 +49,16 @@ class SentinelTracker:
         anonymous_pool: NodePool,
         on_change: Callable[[], None],
         on_event: Callable[[LogEvent], None],
+        on_milestone: Callable[[Milestone, Address, float], None],
     ) -> None:
         self.probes: dict[Address, SentinelProbe] = {}
         self._pool = pool
         self._anonymous_pool = anonymous_pool
         self._on_change = on_change
         self._on_event = on_event
+        self._on_milestone = on_milestone
         self._answered = trio.Event()
+        self._subscribed: list[Address] = []
 
     async def call(self, address: Address, *words: Word) -> Reply:
         """Send a request to a sentinel. Raises ErrorReply, Unreachable."""
@@ -76,6 +82,7 @@ class SentinelTracker:
         probe = SentinelProbe(first, PROBE_INTERVAL_SECONDS, self._on_probe_change, fallback, name)
         self.probes[address] = probe
         nursery.start_soon(probe.run)
+        nursery.start_soon(self._listen, probe)
 
     def _on_probe_change(self) -> None:
         """Note that a sentinel has answered or failed."""
@@ -122,21 +129,30 @@ class SentinelTracker:
                             return await fetch_past_failovers(connection, clusters, names())
             await trio.sleep(RETRY_INTERVAL_SECONDS)
 
-    async def listen(self) -> None:
-        """Forward the events of one reachable sentinel. Never returns."""
-        await self._answered.wait()
-        while True:
-            for address in [a for a, probe in self.probes.items() if probe.has_answered]:
-                with contextlib.suppress(Unreachable):
-                    pool = await self._choose_pool(address)
-                    connection = pool.open(address, pool.timeout)
-                    await connection.listen(("PSUBSCRIBE", "+*", "-*"), self._read)
-            await trio.sleep(RETRY_INTERVAL_SECONDS)
+    async def _listen(self, probe: SentinelProbe) -> None:
+        """Receive a sentinel's events. Only a failover's leader publishes most of its steps."""
+        address = probe.address
 
-    def _read(self, message: Reply) -> None:
-        event = read_event(message)
-        if event is not None:
-            self._on_event(event)
+        def read(message: Reply) -> None:
+            if address not in self._subscribed:
+                self._subscribed.append(address)
+            # All of them publish the events for the log, so one that works speaks for all.
+            speaker = min(self._subscribed, key=lambda each: bool(self.probes[each].fault))
+            if address == speaker and (event := read_event(message)):
+                self._on_event(event)
+            if found := read_milestone(message):
+                milestone, master = found
+                timeouts = (each.timeout for each in probe.masters if each.address == master)
+                self._on_milestone(milestone, master, next(timeouts, 0.0))
+                probe.poll_now()
+
+        while True:
+            with contextlib.suppress(Unreachable):
+                pool = await self._choose_pool(address)
+                await pool.open(address, pool.timeout).listen(("PSUBSCRIBE", "+*", "-*"), read)
+            if address in self._subscribed:
+                self._subscribed.remove(address)
+            await trio.sleep(RETRY_INTERVAL_SECONDS)
 
 
 class SentinelProbe(ServerProbe):
@@ -189,5 +205,5 @@ async def fetch_past_failovers(
                 ids = fields["old-master-id"], fields["new-master-id"]
                 old, new = (str(names.get(node_id, node_id[:8])) for node_id in ids)
                 ago = dt.timedelta(milliseconds=int(fields["milliseconds-ago"]))
-                found.append(FailoverEvent(now - ago, old, new, None))
+                found.append(FailoverEvent(now - ago, old, new, Cause.UNKNOWN))
     return found
