@@ -41,7 +41,7 @@ def format_message(text: str) -> Markup:
     >>> print(format_message("Run `a <b>`."))
     Run <code>a &lt;b&gt;</code>.
     """
-    return Markup(re.sub(r"`([^`]+)`", r"<code>\1</code>", escape(text)))
+    return Markup(re.sub(r"`([^`]+)`", r"<code>\1</code>", str(escape(text))))
 
 
 def format_size(count: int | None) -> str:
