@@ -71,7 +71,6 @@ services:
   node-5: *old
   node-6: *old
   router: *old
-  console: *old
 
   form:
     environment:

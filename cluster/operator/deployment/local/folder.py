@@ -7,8 +7,7 @@
 | `up.sock` | the supervisor's control socket (see `control.py`) |
 | `up.log` | the supervisor's log |
 | `7000`, `sentinel-27000` ... | the folders of the nodes and sentinels, by port |
-| `router`, `console` | the folders of the router and the console |
-| `backups` | the backups that were taken in the console |
+| `router` | the folder of the router |
 """
 
 from __future__ import annotations
@@ -35,8 +34,6 @@ IGNORE_NAME: Final = ".gitignore"
 """Keeps the data out of the repository in which `sentrio up` may have been started."""
 SENTINEL_PREFIX: Final = "sentinel-"
 ROUTER_HOME: Final = "router"
-CONSOLE_HOME: Final = "console"
-BACKUPS_NAME: Final = "backups"
 SAVED_FIELDS: Final = ("shards", "replicas", "port")
 """The plan's fields that are saved, because the data depends on them."""
 RESIZING: Final = "resizing_nodes"
