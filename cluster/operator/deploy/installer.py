@@ -19,7 +19,7 @@ from sentrio.cluster.operator.deploy.services import (
 from sentrio.cluster.operator.deploy.systemd import RELEASES, TARGET, name_unit
 
 VISIBLE_MEMORY: Final = 0.9
-"""The least part of a host's memory that is left in MemTotal once the kernel has taken its own."""
+"""MemTotal shows at least this fraction of the memory. The kernel reserves the rest."""
 
 
 class Script(Template):
@@ -58,7 +58,7 @@ cd "$(dirname "$0")"
 ip -o address | grep -qF " @ip/" ||
     fail "This folder is for @ip, which is not an address of this host."
 memory=$(awk '$1 == "MemTotal:" { print int($2 / 1024) }' /proc/meminfo)
-[ "$memory" -ge @least_memory ] ||
+[ "$memory" -ge @min_memory ] ||
     fail "The limits are for @memory MB of memory, but this host has $memory." \
         "Run sentrio deploy again with --overwrite and a lower --memory."
 """
@@ -134,7 +134,7 @@ def format_installer(plan: DeploymentPlan, host: Host, services: Sequence[Servic
         name=host.name,
         ip=host.ip,
         memory=host.memory // MIB,
-        least_memory=int(host.memory * VISIBLE_MEMORY) // MIB,
+        min_memory=int(host.memory * VISIBLE_MEMORY) // MIB,
         sources="a checkout" if plan.image else "a checkout or a wheel",
         releases=RELEASES,
         image=shlex.quote(plan.image),

@@ -23,7 +23,7 @@ BY_KIND: Final = {
 # Loading a large dataset takes long, and so does the last snapshot.
 TimeoutStartSec=infinity
 TimeoutStopSec=10min
-# Only the server is told to stop. It ends its forked children itself.
+# Signal only the main process, which stops its own forked children.
 KillMode=mixed
 # If a child runs out of memory, only its snapshot fails.
 OOMPolicy=continue
