@@ -1,8 +1,9 @@
-# A cluster of three masters and three replicas, with three sentinels and a router:
+# A cluster of three masters and three replicas, with three sentinels, a router and a console:
 #
 #   docker-compose up -d                                  (or docker compose up -d)
 #   redis-cli                                             (any client, at the router's port 6379)
 #   redis-cli -c -p 7001                                  (clients with support for clusters)
+#   http://127.0.0.1:8379                                 (the console, in a browser)
 #   docker-compose exec node-1 sentrio cluster check node-1:7001
 #
 # The settings are in .env. docs/how-to/docker-compose.md says more. Clients in containers are redirected to the
@@ -176,6 +177,20 @@ services:
     depends_on:
       form: {condition: service_completed_successfully}
 
+  console:
+    <<: *server
+    mem_limit: 256m
+    hostname: console
+    command: console --backup-dir /data/backups
+    environment:
+      PASSWORD: ${PASSWORD:-}
+      NODES: *nodes
+      METRICS_PORT: 8379
+    ports: ["${PUBLISH_ADDRESS:-127.0.0.1}:8379:8379"]
+    volumes: ["console:/data"]
+    depends_on:
+      form: {condition: service_completed_successfully}
+
   sentinel-1:
     <<: *sentinel
     hostname: sentinel-1
@@ -204,6 +219,7 @@ networks:
   cluster: {}
 
 volumes:
+  console: {}
   node-1: {}
   node-2: {}
   node-3: {}

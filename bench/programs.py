@@ -15,6 +15,7 @@ BEST_PEER: Final = "Best of Redis, Valkey"
 
 # Programs, and the Debian packages that have them.
 PACKAGES: Final = {
+    "chromium": "chromium",
     "node": "nodejs",
     "npm": "npm",
     "nutcracker": "nutcracker",

@@ -23,6 +23,7 @@ PUBLISHED: Final = {
 }
 MODULES: Final = PUBLISHED | {
     "async-failover": "bench.async_failover",
+    "console": "bench.console",
     "durability": "bench.durability",
     "fixtures": "bench.fixtures",
     "healing": "bench.healing",

@@ -71,6 +71,7 @@ services:
   node-5: *old
   node-6: *old
   router: *old
+  console: *old
 
   form:
     environment:

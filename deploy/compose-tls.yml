@@ -38,6 +38,7 @@ services:
   node-6: *secure
   form: *secure
   router: *secure
+  console: *secure
   sentinel-1: *secure
   sentinel-2: *secure
   sentinel-3: *secure

@@ -57,6 +57,11 @@ class _Programs(CliGroup):
             "cluster",
             "Create, inspect, repair and reshape a cluster of Sentrio or Redis nodes.",
         ),
+        "console": (
+            "sentrio.cluster.operator.console.command",
+            "console",
+            "Serve a console for the browser: see a deployment, browse its keys, and operate it.",
+        ),
         "deploy": (
             "sentrio.cluster.operator.deploy.command",
             "deploy",

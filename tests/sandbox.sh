@@ -111,7 +111,7 @@ sentrio() {
             cat "$log"
             kill -0 $!
             ;;
-        node | sentinel | router)
+        node | sentinel | router | console)
             # It takes the place of the server that was started before. The router of `sentrio up`
             # has the port that a single server wants, so the reader has stopped that cluster.
             [[ -z $server ]] || { kill "$server" && wait "$server"; }
@@ -119,7 +119,7 @@ sentrio() {
             log=$(mktemp)
             command sentrio "$@" <&0 >"$log" 2>&1 &
             server=$!
-            wait_for eval "grep 'Ready to accept' $log || ! kill -0 $!"
+            wait_for eval "grep -E 'Ready to accept|console is at' $log || ! kill -0 $!"
             case $* in
                 *--replicaof*) wait_for grep 'sync: Finished' "$log" ;;
             esac

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+import sys
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
@@ -33,7 +34,8 @@ class AsyncConnection:
 
     ``network`` decides about TLS, and is the simulator's in tests. ``timeout``, in seconds, limits
     connecting and each wait for replies; a method's ``extra_timeout`` is added to it. All requests
-    apply to ``database``. If ``address`` is a NodeAddress, only that node is sent requests.
+    apply to ``database``. If ``address`` is a NodeAddress, only that node is sent requests. A
+    reply of more than ``max_reply_bytes`` is not read to its end, and counts as a failure.
 
     All methods raise Unreachable if the server cannot be used. Any failure or cancellation closes
     the connection, so a late reply is never taken for that of the next request.
@@ -52,6 +54,7 @@ class AsyncConnection:
         credentials: Credentials,
         timeout: float,
         database: int = 0,
+        max_reply_bytes: int = sys.maxsize,
     ) -> None:
         self.address = address
         self.database = database
@@ -59,7 +62,8 @@ class AsyncConnection:
         self._credentials = credentials
         self._timeout = timeout
         self._stream: trio.abc.Stream | None = None
-        self._reader = ReplyReader()
+        self._max_reply_bytes = max_reply_bytes
+        self._reader = ReplyReader(max_bytes=max_reply_bytes)
 
     @property
     def is_open(self) -> bool:
@@ -140,7 +144,7 @@ class AsyncConnection:
     def close(self) -> None:
         """Close the connection at once. Closing it again does nothing."""
         stream, self._stream = self._stream, None
-        self._reader = ReplyReader()
+        self._reader = ReplyReader(max_bytes=self._max_reply_bytes)
         sock = socket_of(stream)
         if sock is not None:
             sock.close()

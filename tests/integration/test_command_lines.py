@@ -106,6 +106,13 @@ STAGES: Final = {
         printf '%s\\n' 'protected-mode no' 'sentinel monitor shop 10.0.0.1 6379 1' >sentinel.conf
         redis-sentinel sentinel.conf --daemonize yes
         wait_for redis-cli -h 10.0.0.1 -p 26379 PING""",
+    "sentrio console": """
+        start_cluster 1 127.0.0.1:7000
+        start_redis 10.0.0.1 6379
+        printf '%s\\n' 'protected-mode no' 'sentinel monitor shop 10.0.0.1 6379 1' >sentinel.conf
+        redis-sentinel sentinel.conf --daemonize yes
+        wait_for redis-cli -h 10.0.0.1 -p 26379 PING""",
+    "Start it": "start_cluster 3 10.0.0.{1,2,3}:7000",
     "sentrio status": "start_cluster 1 127.0.0.1:7000",
     "sentrio down": """
         sentrio up --wait

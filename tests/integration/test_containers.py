@@ -410,3 +410,18 @@ def is_ready(port: int) -> bool:
         return http_get(port, "/readyz")[0] == 200
     except OSError:
         return False
+
+
+@pytest.mark.parametrize("containers", [1], indirect=True)
+def test_the_console_waits_for_its_nodes(containers: Containers) -> None:
+    containers.nodes[0].port, port = free_port(), free_port()
+    variables = containers.programs.environment(NODES=containers.names)
+    words = ["console", "--bind", "127.0.0.1", "--port", str(port)]
+    with subprocess.Popen([CONTAINER / "sentrio-container", *words], env=variables) as console:
+        try:
+            containers.start()
+            containers.form(0)
+            wait_until(lambda: "Healthy" in http_get(port, "/")[1], "the console")
+            assert containers.programs.run("ready", METRICS_PORT=str(port)).returncode == 0
+        finally:
+            console.terminate()

@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 import trio
 
-from sentrio.cluster.operator.top.observer import DeploymentObserver
-from sentrio.cluster.operator.top.survey import FailoverEvent, LogEvent, Survey
+from sentrio.cluster.operator.observer.observer import DeploymentObserver
+from sentrio.cluster.operator.observer.survey import Cause, FailoverEvent, LogEvent, Survey
 from sentrio.node.client.address import Address
 from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import SystemNetwork
@@ -128,7 +128,7 @@ def test_failover_of_a_cluster_is_measured(cluster: Sequence[ClusterNode], numbe
         victims[0].wait_until_synchronized()
     (failover,) = survey.failovers
     assert failover.old == victims[0].endpoint
-    assert not failover.is_planned
+    assert failover.cause is (Cause.EXITED if number == signal.SIGKILL else Cause.UNRESPONSIVE)
     # A cluster waits for its node timeout before it replaces a master.
     assert failover.seconds is not None
     assert 1.0 < failover.seconds < scale_timeout(LIMIT)

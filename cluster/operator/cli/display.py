@@ -158,6 +158,30 @@ class Display:
         meter.finish()
 
 
+class EventDisplay(Display):
+    """Shows the output of `sentrio cluster` commands as events. Tables are left out."""
+
+    def __init__(self, log: Callable[[str], None]) -> None:
+        super().__init__(yes=True)
+        self.terminal = False
+        self._log = log
+
+    def say(self, text: str) -> None:
+        self._log(text)
+
+    step = good = say
+
+    def warn(self, text: str) -> None:
+        self._log(f"Warning: {text}")
+
+    bad = warn
+
+    def table(
+        self, columns: Sequence[str], rows: Sequence[Sequence[object]], title: str = ""
+    ) -> None:
+        return None
+
+
 @contextmanager
 def _refuse_on_eof(text: str) -> Iterator[None]:
     """Raise Refused with ``text`` if the input ends at a prompt. Ctrl-C still interrupts."""
@@ -223,6 +247,13 @@ class ProgressMeter:
         elif trio.current_time() - self._printed_at >= PROGRESS_INTERVAL_SECONDS:
             self._printed_at = trio.current_time()
             self._display.say(self.describe())
+
+    @property
+    def fraction(self) -> float:
+        """The part of the work that is done: of the keys, or if there are none, of the slots."""
+        return (
+            self._keys_shown / self._keys if self._keys else self.slots_done / max(self._slots, 1)
+        )
 
     @property
     def rate(self) -> float:

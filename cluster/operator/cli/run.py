@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import closing
 from functools import partial
 from typing import Any
 
@@ -23,6 +24,7 @@ from sentrio.cluster.operator.deployment.errors import (
 )
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.routers import find_entry
+from sentrio.cluster.operator.observer.observer import DeploymentObserver
 from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
@@ -68,6 +70,15 @@ class CommandRunner:
             )
         if self.entries:
             self.pool.entry = await find_entry(self.pool, self.entries)
+
+    async def observe(self) -> DeploymentObserver:
+        """Log in, and return an observer that has reached a server. Raises Refused, Unreachable."""
+        pool = self.pool
+        with closing(pool):
+            await self.log_in()
+        observer = DeploymentObserver(self.network, [pool.entry], pool.credentials, pool.timeout)
+        await observer.enter()
+        return observer
 
     async def ask_password(
         self, question: str, user: str, network: Connector, address: Address, variable: str

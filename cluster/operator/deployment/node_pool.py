@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import sys
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import Final
@@ -52,12 +53,18 @@ class NodePool:
     """
 
     def __init__(
-        self, network: Connector, entry: Address, credentials: Credentials, timeout: float
+        self,
+        network: Connector,
+        entry: Address,
+        credentials: Credentials,
+        timeout: float,
+        max_reply_bytes: int = sys.maxsize,
     ) -> None:
         self.entry = entry
         self.credentials = credentials
         self.timeout = timeout
         self._network = network
+        self._max_reply_bytes = max_reply_bytes
         self._known: list[Address] = []
         self._ids: set[str] = set()  # all node IDs in the last survey, reachable or not
         self._idle: dict[tuple[Address, str, int], list[AsyncConnection]] = {}
@@ -80,7 +87,9 @@ class NodePool:
 
     def open(self, address: Address, timeout: float, database: int = 0) -> AsyncConnection:
         """Return a connection that the caller has to close."""
-        return AsyncConnection(self._network, address, self.credentials, timeout, database)
+        return AsyncConnection(
+            self._network, address, self.credentials, timeout, database, self._max_reply_bytes
+        )
 
     def open_anonymous(self, address: Address, timeout: float) -> AsyncConnection:
         """Like :meth:`open`, for an address at which the password must not be shown."""
@@ -98,21 +107,23 @@ class NodePool:
         async with self.connected(address) as connection:
             return await connection.call(*words)
 
-    async def _send_repeatable(self, address: Address, requests: Sequence[Request]) -> list[Reply]:
+    async def send_repeatable(
+        self, address: Address, requests: Sequence[Request], database: int = 0
+    ) -> list[Reply]:
         """Like :meth:`pipeline`, but send again at once if a pooled connection turns out closed.
 
         Sentinels disconnect the clients of a former master, although it is well.
         """
-        key = (address, get_node_id(address), 0)
+        key = (address, get_node_id(address), database)
         is_pooled, deadline = bool(self._idle.get(key)), trio.current_time() + self.timeout
         try:
-            return await self.pipeline(address, requests)
+            return await self.pipeline(address, requests, database)
         except Unreachable:
             if not is_pooled or trio.current_time() >= deadline:
                 raise
         for connection in self._idle.pop(key, ()):
             connection.close()
-        return await self.pipeline(address, requests)
+        return await self.pipeline(address, requests, database)
 
     async def call_when_loaded(self, address: Address, *words: Word) -> Reply:
         """Like :meth:`call`, but retry while the node is loading its data.
@@ -122,7 +133,7 @@ class NodePool:
         deadline = trio.current_time() + LOADING_TIMEOUT_SECONDS
         while True:
             try:
-                (reply,) = await self._send_repeatable(address, [words])
+                (reply,) = await self.send_repeatable(address, [words])
                 return finish_call(address, words, reply)
             except (ErrorReply, StillLoading) as error:
                 is_loading = isinstance(error, StillLoading) or error.code == "LOADING"
@@ -207,7 +218,7 @@ class NodePool:
             ["INFO", "replication"],
         ]
         if reply_timeout is None:
-            replies = await self._send_repeatable(address, requests)
+            replies = await self.send_repeatable(address, requests)
         else:
             with contextlib.closing(self.open(address, reply_timeout)) as connection:
                 replies = await connection.pipeline(requests)

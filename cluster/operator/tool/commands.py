@@ -17,6 +17,7 @@ from sentrio.cluster.operator.cli.options import (
     make_context_settings,
     take_network,
 )
+from sentrio.cluster.operator.tool.backup import DEFAULT_MAX_PAUSE_SECONDS
 from sentrio.cluster.operator.tool.move_options import OWNER, REPORT, STRAY
 from sentrio.cluster.operator.tool.options import (
     SLOTS,
@@ -675,7 +676,7 @@ def import_(
 @click.option(
     "--max-pause",
     type=click.FloatRange(min=0, min_open=True, max=10),
-    default=2.0,
+    default=DEFAULT_MAX_PAUSE_SECONDS,
     show_default=True,
     metavar="SECONDS",
     help="How long writes may be paused while the masters fork. If that is not enough, they "

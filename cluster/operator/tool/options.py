@@ -9,6 +9,7 @@ import click
 
 from sentrio.cluster.operator.cli.options import ADDRESS, F, ParsedType, add_options
 from sentrio.cluster.operator.deployment.ranges import parse_ranges
+from sentrio.cluster.operator.tool.backup import DEFAULT_STALL_TIMEOUT_SECONDS
 from sentrio.cluster.operator.tool.batches import MAX_KEYS, ROUND_BYTES
 from sentrio.cluster.operator.tool.move_options import STALL_TIMEOUT_SECONDS, MoveOptions
 
@@ -76,7 +77,7 @@ def backup_options(function: F) -> F:
         click.option(
             "--stall-timeout",
             type=click.FloatRange(min=0, min_open=True),
-            default=120.0,
+            default=DEFAULT_STALL_TIMEOUT_SECONDS,
             show_default=True,
             metavar="SECONDS",
             help="How long to wait for a failover, a slot move or a busy server.",

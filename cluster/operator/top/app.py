@@ -19,21 +19,22 @@ from sentrio.cluster.operator.deployment.errors import (
     EXPECTED_ERRORS,
     ToolError,
 )
-from sentrio.cluster.operator.top.actions import (
+from sentrio.cluster.operator.observer.actions import (
+    Caller,
     Listing,
     PendingAction,
     plan_failover,
     read_clients,
     read_slow_log,
 )
+from sentrio.cluster.operator.observer.observer import DeploymentObserver
+from sentrio.cluster.operator.observer.owner import ProcessOwner
+from sentrio.cluster.operator.observer.survey import LogEvent, NodeStatus, Severity, Survey
 from sentrio.cluster.operator.top.appearance import STYLESHEET
 from sentrio.cluster.operator.top.driver import TolerantDriver
 from sentrio.cluster.operator.top.guest import TrioGuest
-from sentrio.cluster.operator.top.observer import DeploymentObserver
-from sentrio.cluster.operator.top.owner import ProcessOwner
 from sentrio.cluster.operator.top.panels import Confirmation, ListingPage
 from sentrio.cluster.operator.top.selection_list import SelectionList, differs
-from sentrio.cluster.operator.top.survey import LogEvent, NodeStatus, Severity, Survey
 from sentrio.cluster.operator.top.table import (
     choose_columns,
     draw_failover,
@@ -245,11 +246,11 @@ class Top(App[int]):
         """Show the clients of the chosen node."""
         self._open(read_clients)
 
-    def _open(self, read: Callable[[DeploymentObserver, Address], Awaitable[Listing]]) -> None:
+    def _open(self, read: Callable[[Caller, Address], Awaitable[Listing]]) -> None:
         chosen, observer, guest = self.find_chosen(), self._observer, self._guest
         if chosen is not None and observer is not None and guest is not None:
             address = chosen.address
-            self.push_screen(ListingPage(lambda: guest.call(read, observer, address)))
+            self.push_screen(ListingPage(lambda: guest.call(read, observer.call, address)))
 
     def action_kill(self) -> None:
         """Ask whether to kill the chosen process, and do it."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 import shutil
-from contextlib import closing
 from dataclasses import asdict
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -22,9 +21,15 @@ from sentrio.cluster.operator.deployment.errors import (
     run_reporting_errors,
 )
 from sentrio.cluster.operator.deployment.local.plan import FIRST_PORT
-from sentrio.cluster.operator.top.observer import DeploymentObserver
+from sentrio.cluster.operator.observer.observer import DeploymentObserver
+from sentrio.cluster.operator.observer.survey import (
+    CONNECTING,
+    Cause,
+    FailoverEvent,
+    NodeStatus,
+    Survey,
+)
 from sentrio.cluster.operator.top.summary import format_summary, list_problems
-from sentrio.cluster.operator.top.survey import CONNECTING, NodeStatus, Survey
 from sentrio.cluster.operator.top.table import format_lines
 from sentrio.help import CliCommand
 from sentrio.node.client.address import LOOPBACK, Address
@@ -70,7 +75,7 @@ def top(entry: Address | None, **options: Any) -> None:
 
     def work() -> int:
         as_json = run.display.as_json
-        observer = trio.run(enter, run)
+        observer = trio.run(run.observe)
         if as_json or not is_interactive():
             survey = trio.run(observe_once, observer)
             run.display.emit(describe_survey(survey))
@@ -129,22 +134,12 @@ def status(entry: Address | None, wait: float, **options: Any) -> None:
     click.get_current_context().exit(run_reporting_errors(work, partial(click.echo, err=True)))
 
 
-async def enter(run: CommandRunner) -> DeploymentObserver:
-    """Return an observer that has reached its first server. Raises Refused, Unreachable."""
-    pool = run.pool
-    with closing(pool):
-        await run.log_in()
-    observer = DeploymentObserver(run.network, [pool.entry], pool.credentials, pool.timeout)
-    await observer.enter()
-    return observer
-
-
 async def await_health(run: CommandRunner, seconds: float) -> Survey:
     """Return the first survey without problems, or the last one. Raises Refused, Unreachable."""
     deadline = trio.current_time() + seconds
     while True:
         try:
-            survey = await observe_once(await enter(run))
+            survey = await observe_once(await run.observe())
             if not list_problems(survey) or trio.current_time() >= deadline:
                 return survey
         except Unreachable as error:
@@ -188,9 +183,19 @@ def describe_survey(survey: Survey) -> dict[str, Any]:
         "state": survey.verdict[0],
         "nodes": [_describe(node) for node in survey.all()],
         "warnings": list(survey.warnings),
-        "failovers": [
-            {**asdict(failover), "at": failover.at.isoformat()} for failover in survey.failovers
-        ],
+        "failovers": [_describe_failover(failover) for failover in survey.failovers],
+    }
+
+
+def _describe_failover(failover: FailoverEvent) -> dict[str, Any]:
+    return {
+        "at": failover.at.isoformat(),
+        "old": failover.old,
+        "new": failover.new,
+        "seconds": failover.seconds,
+        "is_planned": None if failover.cause is Cause.UNKNOWN else failover.cause.is_planned,
+        "cause": failover.cause.value,
+        "phases": dict(failover.phases),
     }
 
 

@@ -16,7 +16,7 @@ from textual.widgets import Footer, Static
 from sentrio.cluster.operator.deployment.errors import (
     ToolError,
 )
-from sentrio.cluster.operator.top.actions import Listing
+from sentrio.cluster.operator.observer.actions import Listing
 from sentrio.node.client.errors import ErrorReply, Unreachable
 
 

@@ -9,7 +9,7 @@ from typing import Final
 from rich.text import Text
 
 from sentrio.cluster.operator.deployment.guarantees import ASYNCHRONOUS, REPLICAS
-from sentrio.cluster.operator.top.survey import NodeStatus, ServerRole, Severity, Survey
+from sentrio.cluster.operator.observer.survey import NodeStatus, Severity, Survey
 from sentrio.cluster.operator.top.table import (
     GAP,
     STYLES,
@@ -33,17 +33,12 @@ def list_problems(survey: Survey) -> list[str]:
     verdict, level = survey.verdict
     if survey.uncovered or (level is Severity.BAD and not faulty):
         problems.insert(0, verdict)
-    problems += [f"{_name(node)}: not in sync" for node in survey.nodes if _is_catching_up(node)]
+    problems += [f"{_name(node)}: not in sync" for node in survey.nodes if node.is_catching_up]
     return [*problems, *survey.warnings]
 
 
 def _name(server: NodeStatus) -> str:
     return f"{server.role.value or 'node'} {server.address}"
-
-
-def _is_catching_up(node: NodeStatus) -> bool:
-    is_well = node.role is ServerRole.REPLICA and node.level is Severity.GOOD
-    return is_well and node.is_eligible and not node.is_in_sync
 
 
 def format_summary(survey: Survey, width: int) -> list[Text]:

@@ -11,7 +11,7 @@ from typing import Final
 from rich.text import Text
 
 from sentrio.cluster.operator.deployment.guarantees import ASYNCHRONOUS, DISK, REPLICAS
-from sentrio.cluster.operator.top.survey import (
+from sentrio.cluster.operator.observer.survey import (
     OK,
     FailoverEvent,
     NodeStatus,
@@ -229,7 +229,7 @@ def draw_failover(failover: FailoverEvent, unmeasured: str = "before this view")
     text = Text(f"{at}  {failover.old} → {failover.new}  ")
     if failover.seconds is not None:
         text.append(f"{failover.seconds:.2f} s", "bold")
-    if failover.is_planned:
+    if failover.cause.is_planned:
         text.append(" planned" if failover.seconds is not None else "planned", "dim")
     elif failover.seconds is None:
         text.append(unmeasured, "dim")

@@ -30,14 +30,19 @@ from sentrio.cluster.operator.deployment.local.folder import (
     read_size,
     require_cluster,
 )
-from sentrio.cluster.operator.deployment.local.plan import DOWN_AFTER_MS, FIRST_PORT, ROUTER_PORT
+from sentrio.cluster.operator.deployment.local.plan import (
+    CONSOLE_PORT,
+    DOWN_AFTER_MS,
+    FIRST_PORT,
+    ROUTER_PORT,
+)
 from sentrio.cluster.operator.up.foreground import Foreground, await_result
 from sentrio.cluster.operator.up.launch import launch
 from sentrio.cluster.operator.up.options import (
     find_given,
     make_plan,
+    parse_optional_port,
     parse_port,
-    parse_router_port,
 )
 from sentrio.help import CliCommand
 from sentrio.node.protocol.ports import MAX_PORT
@@ -113,12 +118,21 @@ def folder_option(help: str) -> Callable[[Callable[..., None]], Callable[..., No
 )
 @click.option(
     "--router",
-    callback=parse_router_port,
+    callback=parse_optional_port,
     default="auto",
     show_default=True,
     metavar="PORT|auto|no",
     help="The port at which the whole cluster looks like one server, for clients that know nothing "
     f"of clusters. `auto` takes {ROUTER_PORT}, or the next free one.",
+)
+@click.option(
+    "--console",
+    callback=parse_optional_port,
+    default="auto",
+    show_default=True,
+    metavar="PORT|auto|no",
+    help=f"The port of the console for the browser. `auto` takes {CONSOLE_PORT}, or the next free "
+    "one.",
 )
 @folder_option("The folder for the nodes' data. If it has a cluster, that cluster is resumed.")
 @click.option(
@@ -338,6 +352,8 @@ async def query_running(
     log(f"The cluster is ready. Connect with: {document['connect']['command']}")
     if document["router"]:
         log(f"Without cluster support: {document['router']['command']}")
+    if document["console"]:
+        log(f"In a browser: {document['console']}")
     log(describe_next_steps(folder))
     return document
 

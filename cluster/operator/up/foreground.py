@@ -21,9 +21,9 @@ from sentrio.cluster.operator.deployment.errors import (
 from sentrio.cluster.operator.deployment.local.certificates import open_local_network
 from sentrio.cluster.operator.deployment.local.control import EventCallback, ask, wrap
 from sentrio.cluster.operator.deployment.local.plan import ClusterPlan
-from sentrio.cluster.operator.top.observer import DeploymentObserver
-from sentrio.cluster.operator.top.survey import LogEvent
-from sentrio.cluster.operator.up.supervised import SupervisedProcesses
+from sentrio.cluster.operator.observer.observer import DeploymentObserver
+from sentrio.cluster.operator.observer.supervised import SupervisedProcesses
+from sentrio.cluster.operator.observer.survey import LogEvent
 
 REPLY_TIMEOUT_SECONDS: Final = 5.0
 

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.cli.display import EventDisplay
 from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.cluster.operator.deployment.local.plan import ClusterPlan
 from sentrio.cluster.operator.deployment.node_pool import NodePool, knows_all
@@ -23,29 +23,6 @@ FORMATION_NODE_TIMEOUT_MS: Final = 2000
 """A short `cluster-node-timeout` that speeds up forming the cluster. Nodes gossip changes within
 half of it, and serve clients only after it has passed.
 """
-
-
-class EventDisplay(Display):
-    """Shows the output of `sentrio cluster` commands as events. Tables are left out."""
-
-    def __init__(self, log: Callable[[str], None]) -> None:
-        super().__init__(yes=True)
-        self._log = log
-
-    def say(self, text: str) -> None:
-        self._log(text)
-
-    step = good = say
-
-    def warn(self, text: str) -> None:
-        self._log(f"Warning: {text}")
-
-    bad = warn
-
-    def table(
-        self, columns: Sequence[str], rows: Sequence[Sequence[object]], title: str = ""
-    ) -> None:
-        return None
 
 
 async def form(pool: NodePool, plan: ClusterPlan, log: Callable[[str], None]) -> None:

@@ -24,7 +24,12 @@ from sentrio.cluster.operator.deployment.errors import EXIT_DONE, EXIT_PROBLEMS,
 from sentrio.cluster.operator.deployment.local import certificates
 from sentrio.cluster.operator.deployment.local.control import ControlServer, listen, remove, wrap
 from sentrio.cluster.operator.deployment.local.folder import UP_LOG_NAME, claim_folder
-from sentrio.cluster.operator.deployment.local.plan import ANY_PORT, ROUTER_PORT, ClusterPlan
+from sentrio.cluster.operator.deployment.local.plan import (
+    ANY_PORT,
+    CONSOLE_PORT,
+    ROUTER_PORT,
+    ClusterPlan,
+)
 from sentrio.cluster.operator.up.ports import claim_next_port, claim_ports
 from sentrio.cluster.operator.up.requests import ControlHandlers
 from sentrio.cluster.operator.up.supervisor import ClusterSupervisor
@@ -45,11 +50,11 @@ def launch(plan: ClusterPlan, folder: Path, request: str) -> tuple[int, socket.s
         claims.enter_context(claim_folder(folder, plan))
         claims.enter_context(claim_ports(LOOPBACK, plan.ports))
         claims.enter_context(claim_ports(LOOPBACK, plan.metrics_ports, "--metrics-port"))
-        if plan.router == ANY_PORT:
-            port = claims.enter_context(claim_next_port(LOOPBACK, ROUTER_PORT))
-            plan = replace(plan, router=port)
-        elif plan.router:
-            claims.enter_context(claim_ports(LOOPBACK, [plan.router], "--router"))
+        plan = replace(
+            plan,
+            router=_claim_optional_port(claims, plan.router, ROUTER_PORT, "--router"),
+            console=_claim_optional_port(claims, plan.console, CONSOLE_PORT, "--console"),
+        )
         listener = claims.enter_context(listen(folder))
         if plan.tls:
             certificates.prepare(folder)
@@ -72,6 +77,15 @@ def launch(plan: ClusterPlan, folder: Path, request: str) -> tuple[int, socket.s
             sys.stdout.flush()
             sys.stderr.flush()
             os._exit(code)
+
+
+def _claim_optional_port(claims: contextlib.ExitStack, port: int, first: int, option: str) -> int:
+    """Claim and return a port; for ANY_PORT, the next free one from ``first``. Raises Refused."""
+    if port == ANY_PORT:
+        return claims.enter_context(claim_next_port(LOOPBACK, first))
+    if port:
+        claims.enter_context(claim_ports(LOOPBACK, [port], option))
+    return port
 
 
 def _detach(log: Path) -> None:

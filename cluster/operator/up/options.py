@@ -35,7 +35,7 @@ def parse_port(_: click.Context, __: click.Parameter, value: str) -> int:
     return int(value)
 
 
-def parse_router_port(_: click.Context, __: click.Parameter, value: str) -> int:
+def parse_optional_port(_: click.Context, __: click.Parameter, value: str) -> int:
     """Return a port, 0 for `no`, or ANY_PORT for `auto`. Raises BadParameter."""
     if value in ("auto", "no"):
         return ANY_PORT if value == "auto" else 0
@@ -51,7 +51,7 @@ def find_given(context: click.Context, options: Mapping[str, Any]) -> dict[str, 
         for name, value in options.items()
         if context.get_parameter_source(name) is ParameterSource.COMMANDLINE
         # `auto` accepts any port.
-        and (name, value) not in (("port", 0), ("router", ANY_PORT))
+        and (name, value) not in (("port", 0), ("router", ANY_PORT), ("console", ANY_PORT))
     }
 
 
@@ -98,10 +98,13 @@ def check_size(plan: ClusterPlan) -> None:
         )
     if max(plan.metrics_ports, default=0) > MAX_PORT:
         raise click.UsageError(f"The ports for metrics would exceed {MAX_PORT}.")
-    if plan.router in (*plan.ports, *plan.metrics_ports):
-        raise click.UsageError(
-            f"--router: the cluster itself needs port {plan.router}. Choose another port."
-        )
+    used = [*plan.ports, *plan.metrics_ports]
+    for option, port in (("--router", plan.router), ("--console", plan.console)):
+        if port > 0 and port in used:
+            raise click.UsageError(
+                f"{option}: the cluster itself needs port {port}. Choose another port."
+            )
+        used.append(port)
     if taken := set(plan.ports) & set(plan.metrics_ports):
         raise click.UsageError(
             f"--metrics-port: the cluster itself needs port {min(taken)}. Choose other ports."

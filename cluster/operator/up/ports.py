@@ -47,7 +47,7 @@ def claim_next_port(host: str, port: int) -> Iterator[int]:
             if _claim(claims, number) and is_free(host, number):
                 yield number
                 return
-    raise Refused(f"No port from {port} on is free for the router.")
+    raise Refused(f"No port from {port} on is free.")
 
 
 def _claim(claims: contextlib.ExitStack, port: int) -> bool:

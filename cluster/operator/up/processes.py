@@ -16,11 +16,13 @@ import subprocess
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 import trio
 
+from sentrio.cluster.operator.deployment.local.firewall import join_group
 from sentrio.node.client.address import Address
 from sentrio.node.system.parent import die_with_parent
 
@@ -36,7 +38,8 @@ LOG_TAIL_CHARACTERS: Final = 2000
 class ManagedProcess:
     """A node or sentinel, with the address at which it listens.
 
-    ``ended`` describes how the process ended, and is empty while it runs.
+    ``ended`` describes how the process ended, and is empty while it runs. ``is_paused`` is
+    whether :meth:`pause` has stopped it.
     """
 
     address: Address
@@ -44,6 +47,7 @@ class ManagedProcess:
     handle: subprocess.Popen[bytes]
     ended: str = ""
     command: Sequence[str] = field(default=(), repr=False)
+    is_paused: bool = False
 
     @property
     def pid(self) -> int:
@@ -62,7 +66,13 @@ class ManagedProcess:
         if self.ended or self.handle.poll() is None:
             return False
         self.ended = describe_end(self.handle.returncode)
+        self.is_paused = False
         return True
+
+    def pause(self, is_paused: bool) -> None:
+        """Stop the process or let it continue, unless it has exited."""
+        self.handle.send_signal(signal.SIGSTOP if is_paused else signal.SIGCONT)
+        self.is_paused = is_paused and not self.ended
 
     def restart(self) -> None:
         """Restart the process, which must have exited. Raises OSError."""
@@ -90,6 +100,7 @@ def describe_end(code: int) -> str:
 def start(command: Sequence[str], folder: Path, address: Address) -> ManagedProcess:
     """Start a program in ``folder``, which is created if it does not exist. Raises OSError."""
     folder.mkdir(parents=True, exist_ok=True)
+    prepare = partial(_prepare_child, address.port)
     with (folder / LOG_NAME).open("ab") as log:
         handle = subprocess.Popen(
             command,
@@ -100,12 +111,13 @@ def start(command: Sequence[str], folder: Path, address: Address) -> ManagedProc
             start_new_session=True,
             # This process has a single thread, which makes preexec_fn safe. The kernel sends the
             # signal when that thread ends.
-            preexec_fn=_die_with_parent if sys.platform == "linux" else None,  # noqa: PLW1509
+            preexec_fn=prepare if sys.platform == "linux" else None,  # noqa: PLW1509
         )
     return ManagedProcess(address, folder, handle, command=command)
 
 
-def _die_with_parent() -> None:
+def _prepare_child(port: int) -> None:
+    join_group(port)
     die_with_parent(signal.SIGTERM)
 
 
@@ -121,6 +133,7 @@ async def stop(
         for process in processes:
             if process.handle.poll() is None:
                 process.handle.terminate()
+                process.pause(False)
         with trio.move_on_after(limit):
             for process in processes:
                 while process.handle.poll() is None:  # noqa: ASYNC110

@@ -69,6 +69,18 @@ async def await_router(pool: NodePool, process: ManagedProcess) -> None:
         await trio.sleep(POLL_INTERVAL_SECONDS)
 
 
+async def await_console(process: ManagedProcess) -> bool:
+    """Wait until the console accepts connections. Return False if it exits instead."""
+    while process.handle.poll() is None:
+        try:
+            await (await trio.open_tcp_stream(*process.address)).aclose()
+        except OSError:
+            await trio.sleep(POLL_INTERVAL_SECONDS)
+        else:
+            return True
+    return False
+
+
 async def _check_identity(pool: NodePool, process: ManagedProcess) -> None:
     """Make sure that a process answers at its address. Raises Failed if another program does.
 

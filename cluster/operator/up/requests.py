@@ -10,6 +10,8 @@
 | `start PORT wait`, `start all wait` | the same, once they answer |
 | `resize SHARDS` | as `ready`, once the cluster has this many shards |
 | `kill PORT`, `kill all` | nothing, after SIGKILL |
+| `pause PORT`, `resume PORT` | nothing, after SIGSTOP or SIGCONT |
+| `restart PORT` | as `start PORT wait`, after stopping the process in an orderly way |
 | `follow` | nothing, once the cluster has stopped. Until then, the client receives all events |
 | `down` | nothing, once the cluster has stopped in an orderly way |
 """
@@ -20,6 +22,7 @@ import contextlib
 import os
 from collections.abc import Sequence
 from dataclasses import asdict, replace
+from functools import partial
 from typing import Any, Final
 
 import click
@@ -29,7 +32,7 @@ from sentrio.cluster.operator.deployment.local.control import Handler
 from sentrio.cluster.operator.deployment.local.folder import UP_LOG_NAME
 from sentrio.cluster.operator.tool.membership import describe_member
 from sentrio.cluster.operator.up.options import check_size
-from sentrio.cluster.operator.up.processes import LOG_NAME, ManagedProcess
+from sentrio.cluster.operator.up.processes import LOG_NAME, ManagedProcess, stop
 from sentrio.cluster.operator.up.supervisor import ClusterSupervisor
 from sentrio.node.client.address import LOOPBACK
 from sentrio.node.client.errors import Unreachable
@@ -51,6 +54,9 @@ class ControlHandlers:
             "start": self.start,
             "resize": self.resize,
             "kill": self.kill,
+            "pause": partial(self.pause, is_paused=True),
+            "resume": partial(self.pause, is_paused=False),
+            "restart": self.restart,
             "follow": self.follow,
             "down": self.stop,
         }
@@ -77,6 +83,7 @@ class ControlHandlers:
             ],
             "sentinels": [_describe(sentinel) for sentinel in self._supervisor.sentinels],
             "router": self._describe_router(),
+            "console": plan.console_url if self._supervisor.has_console else None,
         }
 
     def _describe_router(self) -> dict[str, Any] | None:
@@ -146,6 +153,17 @@ class ControlHandlers:
         for process in self._find(words):
             process.handle.kill()
 
+    async def pause(self, words: Sequence[str], *, is_paused: bool) -> None:
+        """Pause or resume processes. Raises Refused."""
+        for process in self._find(words):
+            process.pause(is_paused)
+            self._supervisor.log(f"{process.address} {'paused' if is_paused else 'resumed'}")
+
+    async def restart(self, words: Sequence[str]) -> list[str]:
+        """Stop processes with SIGTERM, and start them again. Raises ToolError."""
+        await stop(self._find(words))
+        return await self.start([*words, "wait"])
+
     async def follow(self, _: Sequence[str]) -> None:
         """Wait until the cluster stops. Raises ToolError if it stopped because of a failure."""
         await self._supervisor.stopped.wait()
@@ -178,6 +196,7 @@ def _describe(process: ManagedProcess) -> dict[str, Any]:
         "port": process.address.port,
         "process_id": None if process.ended else process.pid,
         "ended": process.ended or None,
+        "is_paused": process.is_paused,
         "folder": str(process.folder),
         "log": str(process.folder / LOG_NAME),
     }

@@ -28,6 +28,7 @@ from sentrio.cluster.operator.deployment.local.certificates import (
     open_local_network,
 )
 from sentrio.cluster.operator.deployment.local.folder import (
+    CONSOLE_HOME,
     RESIZING,
     ROUTER_HOME,
     count_nodes,
@@ -44,6 +45,7 @@ from sentrio.cluster.operator.up.ports import claim_ports
 from sentrio.cluster.operator.up.processes import ManagedProcess, start, stop
 from sentrio.cluster.operator.up.readiness import (
     await_answers,
+    await_console,
     await_router,
     find_readiness_problem,
 )
@@ -74,6 +76,7 @@ class ClusterSupervisor:
         self.nodes: list[ManagedProcess] = []
         self.sentinels: list[ManagedProcess] = []
         self.routers: list[ManagedProcess] = []  # at most one
+        self._consoles: list[ManagedProcess] = []  # at most one. The cluster works without it
         self.pool = NodePool(
             open_local_network(folder, plan.tls),
             plan.addresses[0],
@@ -96,8 +99,13 @@ class ClusterSupervisor:
 
     @property
     def processes(self) -> list[ManagedProcess]:
-        """All processes that were started."""
+        """All servers that were started."""
         return [*self.nodes, *self.sentinels, *self.routers]
+
+    @property
+    def has_console(self) -> bool:
+        """Whether the console is running."""
+        return any(not console.ended for console in self._consoles)
 
     @property
     def stopping(self) -> bool:
@@ -137,6 +145,9 @@ class ClusterSupervisor:
         for process in self.processes:
             if process.poll() and self.state == "running":
                 self.log(self._describe_end(process))
+        for console in self._consoles:
+            if console.poll() and not self.stopping:
+                self.log(f"The console has ended ({console.ended}). Its log: {console.tail()}")
         if self.nodes and all(node.ended for node in self.nodes):
             self._all_nodes_exited.set()
 
@@ -263,6 +274,11 @@ class ClusterSupervisor:
             except EXPECTED_ERRORS as error:
                 self.log(f"Warning: {error}")
             plan = self.plan
+        if plan.console:
+            folder, address = self.folder.absolute(), Address(LOOPBACK, plan.console)
+            self._consoles.append(
+                self._start(plan.console_words(folder), folder / CONSOLE_HOME, address)
+            )
         await self.await_answers(self.routers)
         self.state = "running"
         problem = await self.await_ready()
@@ -274,6 +290,9 @@ class ClusterSupervisor:
         self.log(f"Connect with: {plan.connect_command(self.folder)}")
         if plan.router:
             self.log(f"Without cluster support: {plan.router_command(self.folder)}")
+        for console in self._consoles:
+            if await await_console(console):
+                self.log(f"In a browser: {plan.console_url}")
         self.settled.set()
         await self._all_nodes_exited.wait()
         raise Failed("All nodes have exited.")
@@ -307,7 +326,7 @@ class ClusterSupervisor:
     async def _stop_processes(self) -> None:
         self.pool.close()
         # Stop the sentinels first, or they would start a failover.
-        for group in ([*self.routers, *self.sentinels], self.nodes):
+        for group in ([*self._consoles, *self.routers, *self.sentinels], self.nodes):
             for process in await stop(group):
                 self.log(f"{process.address} did not stop in time and was killed")
         if self.nodes:

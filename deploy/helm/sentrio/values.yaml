@@ -67,6 +67,16 @@ routers:
     type: ClusterIP
     annotations: {}
 
+# The console for the browser. Users log in as users of the cluster.
+console:
+  enabled: true
+  readOnly: false
+  # The names under which browsers reach it, such as an Ingress's. `kubectl port-forward` needs none.
+  hostNames: []
+  resources:
+    requests: {cpu: 20m, memory: 96Mi}
+    limits: {memory: 256Mi}
+
 # The pod that forms the cluster and repairs its membership, and the jobs that move slots.
 manager:
   resources:
@@ -98,6 +108,8 @@ networkPolicy:
   # Who may connect to routers, nodes and sentinels. By default, all pods of the namespace.
   clients:
     - podSelector: {}
+  # Who may reach the console, such as an Ingress controller. `kubectl port-forward` always may.
+  console: []
   # Who may read the metrics. By default, all pods.
   monitoring:
     - namespaceSelector: {}

@@ -7,7 +7,8 @@
 | `up.sock` | the supervisor's control socket (see `control.py`) |
 | `up.log` | the supervisor's log |
 | `7000`, `sentinel-27000` ... | the folders of the nodes and sentinels, by port |
-| `router` | the folder of the router |
+| `router`, `console` | the folders of the router and the console |
+| `backups` | the backups that were taken in the console |
 """
 
 from __future__ import annotations
@@ -34,6 +35,8 @@ IGNORE_NAME: Final = ".gitignore"
 """Keeps the data out of the repository in which `sentrio up` may have been started."""
 SENTINEL_PREFIX: Final = "sentinel-"
 ROUTER_HOME: Final = "router"
+CONSOLE_HOME: Final = "console"
+BACKUPS_NAME: Final = "backups"
 SAVED_FIELDS: Final = ("shards", "replicas", "port")
 """The plan's fields that are saved, because the data depends on them."""
 RESIZING: Final = "resizing_nodes"

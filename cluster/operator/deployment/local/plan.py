@@ -29,8 +29,9 @@ SENTINEL_COMMAND: Final = [*PROGRAM, "sentinel"]
 ROUTER_COMMAND: Final = [*PROGRAM, "router"]
 ROUTER_PORT: Final = 6379
 """The default port of Redis. If it is in use, the router takes the next free one."""
+CONSOLE_PORT: Final = 8379
 ANY_PORT: Final = -1
-"""The value of `ClusterPlan.router` until that port has been chosen."""
+"""The value of `ClusterPlan.router` and `ClusterPlan.console` until the port has been chosen."""
 TLS_ARGUMENTS: Final = (
     *("--port", "0", "--tls-cluster", "yes"),
     *(word for name, value in DIRECTIVES.items() for word in (f"--{name}", value)),
@@ -47,7 +48,8 @@ NODE_TIMEOUT_MS: Final = 5000
 class ClusterPlan:
     """The options of `sentrio up`. The first three are saved in the cluster's folder.
 
-    ``metrics_port`` is 0 if the nodes serve no metrics, and ``router`` is 0 if there is no router.
+    ``metrics_port`` is 0 if the nodes serve no metrics, and ``router`` and ``console`` are 0 if
+    there is none.
     ``directives`` are words for the command line of every node, and those about routing for the
     router's.
     """
@@ -57,6 +59,7 @@ class ClusterPlan:
     port: int
     metrics_port: int = 0
     router: int = 0
+    console: int = 0
     sentinels: int = 0
     down_after: int = DOWN_AFTER_MS
     sync_replication: bool = False
@@ -188,6 +191,15 @@ class ClusterPlan:
             *(("--sync-sentinel-user", self.user) if self.user else ()),
             *(("--sync-sentinel-pass", self.password) if self.password else ()),
         ]
+
+    @property
+    def console_url(self) -> str:
+        """The address of the console for a browser."""
+        return f"http://{LOOPBACK}:{self.console}/"
+
+    def console_words(self, folder: Path) -> list[str]:
+        """Return the command line of the console for the cluster in ``folder``."""
+        return [*PROGRAM, "console", "--playground", f"--dir={folder}", f"--port={self.console}"]
 
     def router_words(self) -> list[str]:
         """Return the command line of the router."""

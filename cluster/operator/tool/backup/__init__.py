@@ -13,3 +13,8 @@ the current owners of the slots (:mod:`.loader`), which replicate and log them l
 Writing a key again is harmless, so the only recovery needed is to repeat what was not acknowledged:
 within a run after a failover (:mod:`.attempts`), and in the next run from a :mod:`.checkpoint`.
 """
+
+from typing import Final
+
+DEFAULT_MAX_PAUSE_SECONDS: Final = 2.0
+DEFAULT_STALL_TIMEOUT_SECONDS: Final = 120.0

@@ -17,6 +17,10 @@ import trio
 from sentrio.cluster.operator.cli.display import Display, format_seconds
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.tool.backup import (
+    DEFAULT_MAX_PAUSE_SECONDS,
+    DEFAULT_STALL_TIMEOUT_SECONDS,
+)
 from sentrio.cluster.operator.tool.backup.attempts import gather, retry
 from sentrio.cluster.operator.tool.backup.instant import Snapshotter
 from sentrio.cluster.operator.tool.backup.manifest import (
@@ -45,9 +49,9 @@ class BackupRequest:
     """The options of `backup`. Times are in seconds."""
 
     folder: Path
-    with_users: bool
-    max_pause: float
-    stall_timeout: float
+    with_users: bool = True
+    max_pause: float = DEFAULT_MAX_PAUSE_SECONDS
+    stall_timeout: float = DEFAULT_STALL_TIMEOUT_SECONDS
 
 
 async def back_up(pool: NodePool, request: BackupRequest, display: Display) -> dict[str, Any]:

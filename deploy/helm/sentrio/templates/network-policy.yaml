@@ -19,6 +19,10 @@ spec:
     - from: {{ toJson . }}
       ports: [{port: 6379}, {port: 6380}, {port: 26379}]
     {{- end }}
+    {{- with .Values.networkPolicy.console }}
+    - from: {{ toJson . }}
+      ports: [{port: 8379}]
+    {{- end }}
     {{- with .Values.networkPolicy.monitoring }}
     - from: {{ toJson . }}
       ports: [{port: 9121}]

@@ -12,17 +12,17 @@ from textual.pilot import Pilot
 from textual.widgets import Static
 
 from sentrio.cluster.operator.deployment.errors import Failed, find_failure
+from sentrio.cluster.operator.observer.observer import DeploymentObserver
+from sentrio.cluster.operator.observer.survey import LogEvent, ServerRole, Severity, Survey
 from sentrio.cluster.operator.top.app import Top
-from sentrio.cluster.operator.top.observer import DeploymentObserver
 from sentrio.cluster.operator.top.panels import Confirmation, ListingPage
 from sentrio.cluster.operator.top.selection_list import SelectionList
-from sentrio.cluster.operator.top.survey import LogEvent, ServerRole, Severity, Survey
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import SystemNetwork
 from sentrio.testing import scale_timeout
-from tests.unit.cluster.top.surveys import MOMENT, at, change, make_cluster, make_failover
+from tests.unit.cluster.observer.surveys import MOMENT, at, change, make_cluster, make_failover
 
 LIMIT = 10.0
 SLOW_LOG: Reply = [[1, 1767323045, 12_345, [b"KEYS", b"*"], b"127.0.0.1:40000", b""]]

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from sentrio.cluster.operator.observer.survey import NodeStatus, ServerRole, Severity, Survey
 from sentrio.cluster.operator.top.summary import format_summary, list_problems
-from sentrio.cluster.operator.top.survey import NodeStatus, ServerRole, Severity, Survey
-from tests.unit.cluster.top.surveys import at, change, make_cluster, slots
+from tests.unit.cluster.observer.surveys import at, change, make_cluster, slots
 
 
 def test_a_replica_that_is_not_in_sync_yet_is_a_problem() -> None:

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from sentrio.cluster.operator.top.survey import ServerRole, Severity, Survey
+from sentrio.cluster.operator.observer.survey import Cause, ServerRole, Severity, Survey
 from sentrio.cluster.operator.top.table import (
     MIN_WIDE_COLUMNS,
     choose_columns,
@@ -18,7 +18,7 @@ from sentrio.cluster.operator.top.table import (
     format_lines,
 )
 from sentrio.node.client.address import Address
-from tests.unit.cluster.top.surveys import change, make_cluster, make_failover, slots
+from tests.unit.cluster.observer.surveys import change, make_cluster, make_failover, slots
 
 
 def draw(survey: Survey, width: int) -> list[str]:
@@ -114,7 +114,7 @@ def test_failovers() -> None:
     assert draw_failover(recent).plain[2] == ":"
     earlier = draw_failover(make_failover(7000, 7003, None)).plain
     assert earlier.endswith("127.0.0.1:7003  before this view")
-    planned = replace(make_failover(7000, 7003), is_planned=True)
+    planned = replace(make_failover(7000, 7003), cause=Cause.REQUESTED)
     assert draw_failover(planned).plain.endswith("1.04 s planned")
 
 

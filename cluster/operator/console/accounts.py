@@ -1,0 +1,212 @@
+"""Who uses the console. Users are those of the deployment, whose servers enforce their rights.
+
+A session is a random token in a cookie. The password stays in the console's memory, and is
+verified again every few seconds, so changing it or disabling the user ends the session.
+"""
+
+from __future__ import annotations
+
+import math
+import secrets
+from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
+from functools import partial
+from typing import Final
+
+import trio
+
+from sentrio.cluster.operator.console.analysis import KeyAnalysis
+from sentrio.cluster.operator.console.jobs import JobSlot
+from sentrio.cluster.operator.console.keyspace import Keyspace
+from sentrio.cluster.operator.console.prompt import Prompts
+from sentrio.cluster.operator.console.reports import Reports
+from sentrio.cluster.operator.console.settings import Settings
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.observer.observer import DeploymentObserver
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply, Request, Word
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.login import Credentials
+
+PAGE_REPLY_TIMEOUT_SECONDS: Final = 2.0
+"""How long a page waits for one reply."""
+MAX_REPLY_BYTES: Final = 8 << 20
+VERIFY_INTERVAL_SECONDS: Final = 5.0
+VERIFY_TIMEOUT_SECONDS: Final = 0.5
+MAX_IDLE_SECONDS: Final = 12 * 3600
+MAX_SESSIONS: Final = 1000
+FAILED_LOGIN_DELAY_SECONDS: Final = 0.5
+"""Logins take turns, so this limits the guessing of passwords to two a second."""
+
+
+class Account:
+    """The connections of one user, and what was read with that user's rights."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        observer: DeploymentObserver,
+        nursery: trio.Nursery,
+        on_change: Callable[[], None],
+        credentials: Credentials,
+    ) -> None:
+        self.credentials = credentials
+        self.name = credentials.user or "default"
+        self.verified_at = -math.inf
+        self._settings = settings
+        self._observer = observer
+        self.pool = NodePool(
+            settings.network,
+            Address("", 0),
+            credentials,
+            PAGE_REPLY_TIMEOUT_SECONDS,
+            MAX_REPLY_BYTES,
+        )
+        self.keyspace = Keyspace(self.pool, observer)
+        self.analysis = KeyAnalysis(self.keyspace, JobSlot(nursery, on_change))
+        self.reports = Reports(self.open_pool, nursery, on_change)
+        self.prompts = Prompts(self.pool, settings.is_read_only)
+
+    def open_pool(self) -> NodePool:
+        """Return a pool for a command of `sentrio cluster`. Close it afterwards. Raises Failed."""
+        settings = self._settings
+        entry = find_working_node(self._observer)
+        return NodePool(settings.network, entry, self.credentials, settings.timeout)
+
+    async def call(self, address: Address, *words: Word) -> Reply:
+        """Send a request that may be repeated. Raises ErrorReply, Unreachable."""
+        (reply,) = await self.pool.send_repeatable(address, [words])
+        if isinstance(reply, ErrorReply):
+            reply.origin = str(address)
+            raise reply
+        return reply
+
+    async def require_right(self, *words: str) -> None:
+        """Raise Refused unless the user may run a command. For what no node would check itself."""
+        if self.credentials == self._settings.credentials:
+            return
+        node = find_working_node(self._observer)
+        try:
+            verdict = await self._observer.call(node, "ACL", "DRYRUN", self.name, *words)
+        except ErrorReply as error:
+            raise Refused(f"The console cannot look up your rights: {error.text}") from None
+        if verdict != b"OK":
+            raise Refused(f"The user {self.name} needs the right to run {' '.join(words)}.")
+
+    def close(self) -> None:
+        """Stop the user's work, and disconnect."""
+        self.analysis.slot.stop()
+        self.prompts.close()
+        self.pool.close()
+
+
+def find_working_node(observer: DeploymentObserver) -> Address:
+    """Return a node that answers, preferably a healthy one. Raises Failed."""
+    nodes = [node for node in observer.survey.nodes if node.is_reachable]
+    if not nodes:
+        raise Failed("No node answers at the moment.")
+    return min(nodes, key=lambda node: node.level).address
+
+
+class Accounts:
+    """All sessions. Without a login, everyone has the account of the console itself."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        observer: DeploymentObserver,
+        nursery: trio.Nursery,
+        on_change: Callable[[], None],
+    ) -> None:
+        self._settings = settings
+        self._observer = observer
+        self._create = partial(Account, settings, observer, nursery, on_change)
+        self._shared = None if settings.needs_login else self._create(settings.credentials)
+        # By token, with the time of the last request. The least recently used comes first.
+        self._sessions: dict[str, tuple[Account, float]] = {}
+        self._login_lock = trio.Lock()
+
+    async def find(self, token: str) -> Account | None:
+        """Return the account of a session, or None if its user has to log in."""
+        if self._shared is not None:
+            return self._shared
+        now = trio.current_time()
+        account, used_at = self._sessions.get(token, (None, now))
+        if account is None:
+            return None
+        if now - used_at > MAX_IDLE_SECONDS:
+            self.log_out(token)
+            return None
+        del self._sessions[token]
+        self._sessions[token] = account, now
+        if now - account.verified_at > VERIFY_INTERVAL_SECONDS:
+            account.verified_at = now
+            # The console is needed most while nodes are down, so that must not lock anyone out.
+            with trio.move_on_after(VERIFY_TIMEOUT_SECONDS), suppress(Failed, Unreachable):
+                try:
+                    await self._verify(account.credentials)
+                except Refused:
+                    for each in [t for t, (a, _) in self._sessions.items() if a is account]:
+                        self.log_out(each)
+        return account if token in self._sessions else None
+
+    async def log_in(self, user: str, password: str) -> str:
+        """Return the token of a new session. Raises Failed, Refused, Unreachable."""
+        credentials = Credentials("" if user == "default" else user, password)
+        async with self._login_lock:
+            try:
+                await self._verify(credentials)
+                await self._require_password(user)
+            except Refused:
+                with trio.CancelScope(shield=True):
+                    await trio.sleep(FAILED_LOGIN_DELAY_SECONDS)
+                raise
+        known = (each for each, _ in self._sessions.values() if each.credentials == credentials)
+        account = next(known, None) or self._create(credentials)
+        account.verified_at = trio.current_time()
+        token = secrets.token_urlsafe(32)
+        self._sessions[token] = account, account.verified_at
+        if len(self._sessions) > MAX_SESSIONS:
+            self.log_out(next(iter(self._sessions)))
+        return token
+
+    def log_out(self, token: str) -> None:
+        """End a session, if it exists."""
+        account, _ = self._sessions.pop(token, (None, 0))
+        if account is not None and all(account is not each for each, _ in self._sessions.values()):
+            account.close()
+
+    async def _verify(self, credentials: Credentials) -> None:
+        """Raise Refused unless the user may see all that the observer does."""
+        name = credentials.user or "default"
+        requests = [("INFO", "cluster")]
+        if self._observer.survey.is_cluster:
+            requests.append(("CLUSTER", "NODES"))
+        login, *replies = await self._try_password(name, credentials.password, requests)
+        if isinstance(login, ErrorReply):
+            if login.code != "WRONGPASS":
+                raise Failed(login.text)
+            raise Refused("The user name or the password is wrong.")
+        for request, reply in zip(requests, replies, strict=True):
+            if isinstance(reply, ErrorReply) and reply.code == "NOPERM":
+                raise Refused(f"The user {name} needs the right to run {' '.join(request)}.")
+
+    async def _require_password(self, name: str) -> None:
+        """Raise Refused if the servers accept any password for a user."""
+        (login,) = await self._try_password(name, secrets.token_hex())
+        if not isinstance(login, ErrorReply):
+            raise Refused(
+                f"The user {name} has no password, so anyone could log in. Give it one, or start "
+                "the console with --no-login."
+            )
+
+    async def _try_password(
+        self, name: str, password: str, requests: Sequence[Request] = ()
+    ) -> list[Reply]:
+        """Return the replies to AUTH and to further requests. Raises Failed, Unreachable."""
+        node, network = find_working_node(self._observer), self._settings.network
+        connection = AsyncConnection(network, node, Credentials(), PAGE_REPLY_TIMEOUT_SECONDS)
+        with closing(connection):
+            return await connection.pipeline([("AUTH", name, password), *requests])

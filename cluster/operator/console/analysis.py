@@ -1,0 +1,166 @@
+"""Finds the biggest and the hottest keys, and adds up memory by prefix.
+
+An analysis scans one master after another in small batches, and leaves each node idle for as long
+as a batch took. Its results grow while it runs.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import Counter
+from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final, NamedTuple
+
+import trio
+
+from sentrio.cluster.operator.console.jobs import Job, JobSlot
+from sentrio.cluster.operator.console.keyspace import KeyRef, Keyspace, Position, check_replies
+from sentrio.cluster.operator.deployment.errors import Failed
+from sentrio.cluster.operator.observer.survey import NodeStatus
+from sentrio.node.client.codec import Reply, parse_pairs
+from sentrio.node.client.errors import ErrorReply
+
+BATCH_KEYS: Final = 200
+TOP_KEYS: Final = 15
+MAX_PREFIXES: Final = 10_000
+MAX_PREFIX_BYTES: Final = 100
+TRACKING_SECONDS: Final = 3
+
+
+class RankedKey(NamedTuple):
+    """A key, and the figure by which it is ranked."""
+
+    figure: int
+    key: KeyRef
+
+
+class Prefix(NamedTuple):
+    """The keys whose names begin alike. An empty ``name`` stands for all others."""
+
+    name: bytes
+    keys: int
+    memory: int
+
+
+class KeyAnalysis:
+    """The last analyses of one user. ``slot`` runs them.
+
+    The figures of ``biggest`` are bytes. Those of ``hottest`` are microseconds of processor time
+    if ``is_timed``, and otherwise LFU counters. Each is None until its analysis was started.
+    """
+
+    def __init__(self, keyspace: Keyspace, slot: JobSlot) -> None:
+        self.slot = slot
+        self.biggest: list[RankedKey] | None = None
+        self.hottest: list[RankedKey] | None = None
+        self.is_complete = False  # whether all keys have been measured
+        self.is_timed = False
+        self.database = 0
+        self._keyspace = keyspace
+        self._keys: Counter[bytes] = Counter()
+        self._memory: Counter[bytes] = Counter()
+
+    @property
+    def totals(self) -> Prefix:
+        """The keys that have been measured so far."""
+        return Prefix(b"", self._keys.total(), self._memory.total())
+
+    @property
+    def prefixes(self) -> list[Prefix]:
+        """The prefixes that take the most memory. A prefix ends with the first colon."""
+        return [Prefix(name, self._keys[name], n) for name, n in self._memory.most_common(TOP_KEYS)]
+
+    def measure_memory(self, database: int) -> None:
+        """Begin to measure every key of a database. Raises Refused."""
+        self.slot.start("Measuring memory", partial(self._measure_memory, database))
+
+    def find_hot_keys(self, database: int) -> None:
+        """Begin to look for the keys that are used most. Raises Refused."""
+        self.slot.start("Finding hot keys", partial(self._find_hot_keys, database))
+
+    async def _measure_memory(self, database: int, job: Job) -> None:
+        self.biggest, self.database, self.is_complete = [], database, False
+        self._keys, self._memory = Counter(), Counter()
+        async for batch in self._measure_all(database, job, "MEMORY", "USAGE"):
+            self.biggest = heapq.nlargest(TOP_KEYS, {*self.biggest, *batch})
+            for memory, key in batch:
+                prefix = key.name[: key.name.find(b":", 0, MAX_PREFIX_BYTES) + 1]
+                if len(self._keys) >= MAX_PREFIXES and prefix not in self._keys:
+                    prefix = b""
+                self._keys[prefix] += 1
+                self._memory[prefix] += memory
+        self.is_complete = True
+
+    async def _measure_all(
+        self, database: int, job: Job, *command: str
+    ) -> AsyncIterator[list[RankedKey]]:
+        """Send a command for each key, and yield the replies in batches."""
+        masters, seen = self._keyspace.masters, 0
+        total = max(1, sum(master.keys for master in masters))
+        job.measure_fraction = lambda: min(1.0, seen / total)
+        for master in masters:
+            at = Position(master.address, 0)
+            while True:
+                began = trio.current_time()
+                cursor, keys = await self._keyspace.scan(at, database, BATCH_KEYS)
+                answers = await self._keyspace.ask_each(keys, [[(*command, k.name)] for k in keys])
+                seen += len(keys)
+                yield _rank(keys, [reply for (reply,) in answers])
+                await trio.sleep(trio.current_time() - began)
+                if not cursor:
+                    break
+                at = at._replace(cursor=cursor)
+
+    async def _find_hot_keys(self, database: int, job: Job) -> None:
+        masters = self._keyspace.masters
+        known = [await self._ask(master, "COMMAND", "INFO", "HOTKEYS") for master in masters]
+        self.hottest, self.is_timed = None, all(info != [None] for info in known)
+        if self.is_timed:
+            self.hottest = heapq.nlargest(TOP_KEYS, await self._track(masters, database, job))
+            return
+        try:
+            async for batch in self._measure_all(database, job, "OBJECT", "FREQ"):
+                self.hottest = heapq.nlargest(TOP_KEYS, {*(self.hottest or ()), *batch})
+        except ErrorReply as error:
+            if "LFU" not in error.text:
+                raise
+            raise Failed(
+                "These servers do not track hot keys. That takes Sentrio, Redis 8.6 or later, or "
+                "one of the LFU values of maxmemory-policy."
+            ) from None
+
+    async def _track(
+        self, masters: Sequence[NodeStatus], database: int, job: Job
+    ) -> list[RankedKey]:
+        """Have the masters measure their keys. They stop by themselves, whatever happens here."""
+        start = ("START", "METRICS", 1, "CPU", "COUNT", TOP_KEYS, "DURATION", TRACKING_SECONDS)
+        for master in masters:
+            await self._ask(master, "HOTKEYS", *start)
+        began = trio.current_time()
+        job.measure_fraction = lambda: min(1.0, (trio.current_time() - began) / TRACKING_SECONDS)
+        await trio.sleep(TRACKING_SECONDS)
+        found = []
+        for master in masters:
+            await self._ask(master, "HOTKEYS", "STOP")
+            (report,) = await self._ask(master, "HOTKEYS", "GET") or [[]]
+            flat = parse_pairs(report).get("by-cpu-time-us", [])
+            keys = [KeyRef(name, database, master.address) for name in flat[::2]]
+            found += _rank(keys, flat[1::2])
+            with suppress(ErrorReply):  # Someone else may have started already.
+                await self._ask(master, "HOTKEYS", "RESET")
+        return found
+
+    async def _ask(self, master: NodeStatus, *words: str | int) -> Reply:
+        replies = await self._keyspace.pool.send_repeatable(master.address, [words])
+        return check_replies(master.address, replies)[0]
+
+
+def _rank(keys: Sequence[KeyRef], replies: Sequence[Reply]) -> list[RankedKey]:
+    """Pair keys with figures, and leave out those that are gone or not the user's to see."""
+    pairs = list(zip(replies, keys, strict=True))
+    for reply, key in pairs:
+        if isinstance(reply, ErrorReply) and not (reply.code == "NOPERM" and "key" in reply.text):
+            check_replies(key.master, [reply])
+    return [RankedKey(reply, key) for reply, key in pairs if isinstance(reply, int)]

@@ -1,0 +1,220 @@
+"""Finds keys on all masters, with requests that are cheap at any size of key or database."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+import trio
+
+from sentrio.cluster.machine.slots import key_slot
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.observer.observer import DeploymentObserver
+from sentrio.cluster.operator.observer.survey import NodeStatus
+from sentrio.node.client.address import Address, parse_address
+from sentrio.node.client.codec import Reply, Request, Word
+from sentrio.node.client.errors import ErrorReply, Unreachable
+
+LENGTH_COMMANDS: Final = {
+    "string": "STRLEN",
+    "hash": "HLEN",
+    "list": "LLEN",
+    "set": "SCARD",
+    "zset": "ZCARD",
+    "stream": "XLEN",
+}
+PAGE_KEYS: Final = 50
+MIN_SCAN_COUNT: Final = 20
+MAX_SCAN_COUNT: Final = 1000
+SEARCH_SECONDS: Final = 1.0
+"""After this long, a search returns what it has found, and where to continue."""
+MAX_REDIRECTS: Final = 3
+
+
+class KeyRef(NamedTuple):
+    """A key, its database, and the master on which it was found or is expected."""
+
+    name: bytes
+    database: int
+    master: Address
+
+
+class KeyFacts(NamedTuple):
+    """``ttl_ms`` is None without a deadline. ``length`` and ``memory`` are None if unknown."""
+
+    key: KeyRef
+    kind: str
+    ttl_ms: int | None
+    length: int | None
+    memory: int | None
+
+
+class Position(NamedTuple):
+    """Where a search continues. A cursor means nothing to another server."""
+
+    master: Address
+    cursor: int
+
+
+@dataclass(slots=True)
+class SearchResult:
+    """One page of a search. ``skipped`` says which masters could not be searched, and why."""
+
+    keys: list[KeyFacts] = field(default_factory=list)
+    next: Position | None = None
+    skipped: list[str] = field(default_factory=list)
+
+
+def check_replies(address: Address, replies: Sequence[Reply]) -> Sequence[Reply]:
+    """Return replies, or raise the first that is an ErrorReply."""
+    for reply in replies:
+        if isinstance(reply, ErrorReply):
+            reply.origin = str(address)
+            raise reply
+    return replies
+
+
+class Keyspace:
+    """The keys as one user sees them. Methods raise ErrorReply, ToolError and Unreachable."""
+
+    def __init__(self, pool: NodePool, observer: DeploymentObserver) -> None:
+        self.pool = pool
+        self._observer = observer
+
+    @property
+    def masters(self) -> list[NodeStatus]:
+        """The masters that may have keys. A new one imports keys before it has slots."""
+        survey = self._observer.survey
+        return [m for m in survey.masters if m.slots or m.keys or not survey.is_cluster]
+
+    def find_owner(self, name: bytes) -> Address:
+        """Return the master of a key's slot in a cluster, and otherwise the first master."""
+        slot = key_slot(name)
+        for master in self.masters:
+            if master.slots >> slot & 1 or not self._observer.survey.is_cluster:
+                return master.address
+        raise Failed(f"The key is in slot {slot}, which has no master at the moment.")
+
+    async def ask(self, key: KeyRef, *requests: Request) -> list[Reply]:
+        """Send reads of one key, following redirects. Errors are returned as values."""
+        address, wire = key.master, list(requests)
+        replies: list[Reply] = []
+        for _ in range(MAX_REDIRECTS):
+            replies = await self.pool.send_repeatable(address, wire, key.database)
+            if len(wire) > len(requests):
+                replies = replies[1::2]
+            errors = (each for each in replies if isinstance(each, ErrorReply))
+            redirect = next((each for each in errors if each.code in ("MOVED", "ASK")), None)
+            if redirect is None:
+                break
+            address, wire = read_redirect(redirect, address), list(requests)
+            if redirect.code == "ASK":
+                wire = [each for request in requests for each in (["ASKING"], request)]
+        return replies
+
+    async def describe(self, keys: Sequence[KeyRef]) -> list[KeyFacts]:
+        """Return the facts of those keys that exist. All must have the same master and database."""
+        firsts = await self.ask_each(
+            keys, [[("TYPE", k.name), ("PTTL", k.name), ("MEMORY", "USAGE", k.name)] for k in keys]
+        )
+        found = []
+        for key, (kind, ttl, memory) in zip(keys, firsts, strict=True):
+            if not _is_denied(kind):
+                check_replies(key.master, [kind])
+            if kind != b"none":
+                name = kind.decode() if isinstance(kind, bytes) else "no access"
+                found.append(KeyFacts(key, name, _as_count(ttl), None, _as_count(memory)))
+        sized = [each for each in found if each.kind in LENGTH_COMMANDS]
+        lengths = await self.ask_each(
+            [each.key for each in sized],
+            [[(LENGTH_COMMANDS[each.kind], each.key.name)] for each in sized],
+        )
+        by_key = {each.key: _as_count(n) for each, (n,) in zip(sized, lengths, strict=True)}
+        return [each._replace(length=by_key.get(each.key)) for each in found]
+
+    async def ask_each(
+        self, keys: Sequence[KeyRef], requests: Sequence[Sequence[Request]]
+    ) -> list[list[Reply]]:
+        """Like :meth:`ask` for keys of one master, in one pipeline unless they have moved."""
+        if not keys:
+            return []
+        flat = [request for group in requests for request in group]
+        replies = iter(await self.pool.send_repeatable(keys[0].master, flat, keys[0].database))
+        answers = []
+        for key, group in zip(keys, requests, strict=True):
+            found = [next(replies) for _ in group]
+            if any(
+                isinstance(each, ErrorReply) and each.code in ("MOVED", "ASK") for each in found
+            ):
+                found = await self.ask(key, *group)
+            answers.append(found)
+        return answers
+
+    async def scan(
+        self, at: Position, database: int, count: int, *options: Word
+    ) -> tuple[int, list[KeyRef]]:
+        """Send one SCAN. Return the next cursor and the keys."""
+        request = ("SCAN", at.cursor, "COUNT", count, *options)
+        replies = await self.pool.send_repeatable(at.master, [request], database)
+        ((cursor, names),) = check_replies(at.master, replies)
+        return int(cursor), [KeyRef(name, database, at.master) for name in names]
+
+    async def search(
+        self, pattern: bytes, kind: str, database: int, start: Position | None
+    ) -> SearchResult:
+        """Return about PAGE_KEYS keys that match a glob pattern, and a type if one is given."""
+        if self._observer.survey.is_cluster and not re.search(rb"[*?\[\\]", pattern):
+            found = await self.describe([KeyRef(pattern, database, self.find_owner(pattern))])
+            return SearchResult([each for each in found if kind in ("", each.kind)])
+        masters = self.masters
+        if start is not None:
+            addresses = [master.address for master in masters]
+            if start.master not in addresses:
+                raise Refused(f"{start.master} is no longer a master. Start the search again.")
+            masters = masters[addresses.index(start.master) :]
+        result = SearchResult()
+        options: list[Word] = ["MATCH", pattern, *(["TYPE", kind] if kind else [])]
+        deadline = trio.current_time() + SEARCH_SECONDS
+        for master in masters:
+            at = start if start and start.master == master.address else Position(master.address, 0)
+            if not master.is_reachable:
+                result.skipped.append(f"{master.address} does not answer")
+                continue
+            try:
+                result.next = await self._search_master(at, database, options, deadline, result)
+            except Unreachable as error:
+                result.skipped.append(str(error))
+            if result.next is not None:
+                break
+        return result
+
+    async def _search_master(
+        self, at: Position, database: int, options: list[Word], deadline: float, into: SearchResult
+    ) -> Position | None:
+        """Add keys to a result. Return where to continue, or None at the end of this master."""
+        count = MIN_SCAN_COUNT
+        while len(into.keys) < PAGE_KEYS and trio.current_time() < deadline:
+            cursor, keys = await self.scan(at, database, count, *options)
+            into.keys += await self.describe(sorted(keys))
+            if not cursor:
+                return None
+            at = at._replace(cursor=cursor)
+            if len(keys) < MIN_SCAN_COUNT // 2:
+                count = min(2 * count, MAX_SCAN_COUNT)
+        return at
+
+
+def read_redirect(error: ErrorReply, sender: Address) -> Address:
+    """Return the address in MOVED or ASK. One without a host is on the sender's."""
+    return parse_address(error.text.split()[2].removeprefix(":")).on(sender.host)
+
+
+def _is_denied(reply: Reply) -> bool:
+    return isinstance(reply, ErrorReply) and reply.code == "NOPERM"
+
+
+def _as_count(reply: Reply) -> int | None:
+    return reply if isinstance(reply, int) and reply >= 0 else None

@@ -1,0 +1,40 @@
+"""The console's URLs. The modules have their handlers, and :mod:`.handling` what all share."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from starlette.routing import Route
+
+from sentrio.cluster.operator.console.pages import (
+    actions,
+    keys,
+    live,
+    login,
+    overview,
+    prompt,
+    servers,
+)
+
+ROUTES: Final = (
+    Route("/", overview.show_overview),
+    Route("/failovers", overview.show_failovers),
+    Route("/keys", keys.search),
+    Route("/keys/value", keys.show_value),
+    Route("/keys/analysis", keys.show_analysis),
+    Route("/keys/analysis", keys.analyze, methods=["POST"]),
+    Route("/servers/{address}", servers.show_server),
+    Route("/prompt", prompt.show_prompt),
+    Route("/prompt", prompt.execute, methods=["POST"]),
+    Route("/prompt/commands", prompt.list_commands),
+    Route("/actions", actions.show_actions),
+    Route("/playground", actions.show_playground),
+    Route("/confirm/{action}", actions.confirm, methods=["GET", "POST"]),
+    Route("/login", login.log_in, methods=["GET", "POST"]),
+    Route("/logout", login.log_out, methods=["POST"]),
+    Route("/events", live.stream_events),
+    Route("/samples", live.list_samples),
+    Route("/status", live.show_status),
+    Route("/healthz", live.report_alive),
+    Route("/readyz", live.report_alive),
+)

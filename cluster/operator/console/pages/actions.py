@@ -1,0 +1,246 @@
+"""Everything that changes the deployment, and the pages that offer it.
+
+Each action is planned twice: for the question that the user confirms, and again when the answer
+arrives. It is carried out only if the question is still the same. So a form that is sent twice, or
+long after it was shown, cannot fail over another node than the one that it named.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+from collections.abc import Awaitable, Callable
+from contextlib import closing
+from functools import partial
+from typing import Final
+
+import trio
+from starlette.responses import RedirectResponse, Response
+
+from sentrio.cluster.operator.cli.display import EventDisplay
+from sentrio.cluster.operator.console.jobs import Job
+from sentrio.cluster.operator.console.pages.formats import format_count
+from sentrio.cluster.operator.console.pages.handling import Visit, page, read_form, within_timeout
+from sentrio.cluster.operator.console.pages.overview import group_shards
+from sentrio.cluster.operator.console.playground import MAX_CUT_SECONDS, Playground
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.observer.actions import (
+    FAILOVER_TIMEOUT_SECONDS,
+    PendingAction,
+    plan_failover,
+)
+from sentrio.cluster.operator.observer.survey import ServerRole
+from sentrio.cluster.operator.tool.backup.saving import BackupRequest, back_up
+from sentrio.cluster.operator.tool.move_options import MoveOptions
+from sentrio.cluster.operator.tool.reshaping import RebalanceRequest, rebalance
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply, Word
+
+# The supervisor's requests, with what the user is asked and told.
+PROCESS_ACTIONS: Final = {
+    "kill": ("Kill {}?", "It gets SIGKILL, as in a crash, and stays down until you start it."),
+    "pause": ("Pause {}?", "It gets SIGSTOP, and hangs until you resume it."),
+    "resume": ("Resume {}?", ""),
+    "restart": ("Restart {}?", "It gets SIGTERM, and is started again once it has exited."),
+    "start": ("Start {}?", ""),
+}
+
+
+@page
+async def show_actions(visit: Visit) -> Response:
+    """Show the actions, and the progress of the last one."""
+    return visit.render("actions.html", shards=group_shards(visit.console.survey))
+
+
+@page
+async def show_playground(visit: Visit) -> Response:
+    """Show the shop's counts, and all processes with their faults."""
+    playground = _get_playground(visit)
+    shards = group_shards(visit.console.survey)
+    return visit.render("playground.html", playground=playground, shards=shards)
+
+
+@page
+async def confirm(visit: Visit) -> Response:
+    """Ask whether to carry out an action, or do so."""
+    name = visit.request.path_params["action"]
+    if name not in PLANNERS:
+        raise Refused(f"There is no action '{name}'.")
+    visit.require_changes_allowed()
+    action = await within_timeout(PLANNERS[name](visit))
+    back = "/actions" if name in ("failover", "rebalance", "backup") else "/playground"
+    if visit.request.method != "POST":
+        return visit.render("confirm.html", action=action, back=back, url=visit.request.url)
+    if (await read_form(visit.request)).get("question") != action.question:
+        raise Refused("The deployment has changed since you were asked, so nothing was done.")
+    await action.execute()
+    visit.console.notify()
+    return RedirectResponse(back, 303)
+
+
+def _as_job(
+    visit: Visit, title: str, work: Callable[[Job], Awaitable[object]]
+) -> Callable[[], Awaitable[None]]:
+    """Return a function that starts a job. Raises Refused if another is running."""
+    visit.console.operation.require_idle()
+
+    async def start() -> None:
+        visit.console.operation.start(title, work)
+
+    return start
+
+
+async def _plan_failover(visit: Visit) -> PendingAction:
+    observer, account = visit.console.observer, visit.account
+
+    async def call(address: Address, *words: Word) -> Reply:
+        if visit.find_server(str(address)).role is ServerRole.SENTINEL:
+            await account.require_right("FAILOVER")
+            return await observer.call(address, *words)
+        with closing(account.open_pool()) as pool:
+            return await pool.call(address, *words)
+
+    node = visit.find_server(visit.get("server"))
+    old = str(node.master or node.address)
+    action = plan_failover(observer, node, call)
+
+    async def work(job: Job) -> None:
+        known = set(observer.survey.failovers)
+        await action.execute()
+        job.say("The failover was requested")
+        with trio.move_on_after(FAILOVER_TIMEOUT_SECONDS):
+            while True:
+                await visit.console.next_change.wait()
+                for failover in set(observer.survey.failovers) - known:
+                    if failover.old == old:
+                        job.say(f"{failover.new} has replaced {old}")
+                        return
+        raise Failed(f"{old} was not replaced within {FAILOVER_TIMEOUT_SECONDS:g} s. See its log.")
+
+    return PendingAction(
+        action.question, _as_job(visit, f"Failing over {old}", work), action.warning
+    )
+
+
+async def _plan_rebalance(visit: Visit) -> PendingAction:
+    request = RebalanceRequest({}, use_empty=True)
+
+    async def work(display: EventDisplay) -> list[dict[str, int]]:
+        with closing(visit.account.open_pool()) as pool:
+            return list((await rebalance(pool, request, MoveOptions(), display))["plan"])
+
+    start = _as_job(visit, "Rebalancing", work)
+    rehearsal = EventDisplay(lambda _: None)
+    rehearsal.dry_run = True
+    plan = await work(rehearsal)
+    if not plan:
+        raise Refused("The masters already have equal shares of the slots.")
+    slots, keys = (sum(move[name] for move in plan) for name in ("slots_count", "keys"))
+    return PendingAction(
+        f"Move {format_count(slots, 'slot')}, so that all masters have equal shares?",
+        start,
+        f"The slots hold {format_count(keys, 'key')}, which clients can keep using.",
+    )
+
+
+async def _plan_backup(visit: Visit) -> PendingAction:
+    parent = visit.console.settings.backup_folder
+    if parent is None:
+        raise Refused("Backups are off. Start the console with --backup-dir.")
+
+    async def work(job: Job) -> None:
+        folder = parent / f"{dt.datetime.now(dt.UTC):%Y-%m-%dT%H%M%SZ}"
+        with closing(visit.account.open_pool()) as pool:
+            if not visit.console.survey.is_cluster:
+                pool.entry = visit.find_server(visit.get("server")).address
+            await back_up(pool, BackupRequest(folder), job)
+        job.say(f"The backup is in {folder}")
+
+    return PendingAction(
+        f"Back up to a new folder in {parent}?",
+        _as_job(visit, "Backing up", work),
+        "That is on the console's host. A cluster pauses its writes for a moment.",
+    )
+
+
+def _get_playground(visit: Visit) -> Playground:
+    if visit.console.playground is None:
+        raise Refused("Only the console of `sentrio up` has a playground.")
+    return visit.console.playground
+
+
+async def _enter_playground(visit: Visit) -> Playground:
+    """Return the playground if the user could stop the servers anyway. Raises Refused."""
+    playground = _get_playground(visit)
+    await visit.account.require_right("SHUTDOWN")
+    return playground
+
+
+async def _plan_process_action(name: str, visit: Visit) -> PendingAction:
+    playground = await _enter_playground(visit)
+    address = visit.find_server(visit.get("server")).address
+    question, warning = PROCESS_ACTIONS[name]
+    request = partial(playground.request, name, str(address))
+    if name == "restart":  # which waits for the process
+        start = _as_job(visit, f"Restarting {address}", lambda job: request(log=job.say))
+        return PendingAction(question.format(address), start, warning)
+    return PendingAction(question.format(address), request, warning)
+
+
+async def _plan_cut(visit: Visit) -> PendingAction:
+    playground = await _enter_playground(visit)
+    if playground.cut_obstacle:
+        raise Refused(f"Cutting off a process {playground.cut_obstacle}. Pause it instead.")
+    address = visit.find_server(visit.get("server")).address
+    warning = f"It keeps running, but all its packets are dropped for {MAX_CUT_SECONDS:g} s."
+    return PendingAction(f"Cut off {address}?", partial(playground.cut, address), warning)
+
+
+async def _plan_reconnection(visit: Visit) -> PendingAction:
+    playground = await _enter_playground(visit)
+    if playground.cut_off is None:
+        raise Refused("No process is cut off.")
+    return PendingAction(f"Reconnect {playground.cut_off}?", playground.reconnect)
+
+
+async def _plan_resize(change: int, visit: Visit) -> PendingAction:
+    playground = await _enter_playground(visit)
+    shards = (await playground.request("options"))["shards"] + change
+    if not shards:
+        raise Refused("The last shard cannot be removed.")
+
+    async def work(job: Job) -> None:
+        await playground.request("resize", str(shards), log=job.say)
+
+    size = format_count(shards, "shard")
+    return PendingAction(
+        f"{'Grow' if change > 0 else 'Shrink'} the cluster to {size}?",
+        _as_job(visit, f"Resizing to {size}", work),
+        "Slots move with their keys, while clients keep using them.",
+    )
+
+
+async def _plan_shop_start(visit: Visit) -> PendingAction:
+    playground = await _enter_playground(visit)
+    return PendingAction(
+        "Start the shop's traffic?",
+        partial(playground.open_shop, visit.account.pool),
+        "It writes to database 0, to keys that begin with “sample-”.",
+    )
+
+
+async def _plan_shop_stop(visit: Visit) -> PendingAction:
+    return PendingAction("Stop the shop's traffic?", (await _enter_playground(visit)).close_shop)
+
+
+PLANNERS: Final[dict[str, Callable[[Visit], Awaitable[PendingAction]]]] = {
+    "failover": _plan_failover,
+    "rebalance": _plan_rebalance,
+    "backup": _plan_backup,
+    **{name: partial(_plan_process_action, name) for name in PROCESS_ACTIONS},
+    "cut-off": _plan_cut,
+    "reconnect": _plan_reconnection,
+    "add-shard": partial(_plan_resize, 1),
+    "remove-shard": partial(_plan_resize, -1),
+    "start-shop": _plan_shop_start,
+    "stop-shop": _plan_shop_stop,
+}

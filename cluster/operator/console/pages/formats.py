@@ -1,0 +1,116 @@
+"""The templates' filters."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Any, Final
+from urllib.parse import quote, urlencode
+
+from markupsafe import Markup, escape
+
+from sentrio.cluster.operator.cli.display import format_seconds
+from sentrio.cluster.operator.console.keyspace import KeyRef
+from sentrio.node.client.address import Address
+from sentrio.node.protocol.slots import find_ranges
+from sentrio.node.protocol.words import quote_if_needed
+
+MAX_URL_LENGTH: Final = 8000
+"""Proxies and servers limit the length of a URL."""
+MAX_RANGES_SHOWN: Final = 3
+
+
+def format_data(data: bytes | str | int, limit: int = 200, keep: str = "") -> str:
+    r"""Return up to ``limit`` bytes as text, with escapes for all that a reader could not see.
+
+    That includes the characters that reverse the direction of text, but not those in ``keep``.
+
+    >>> print(format_data("caf\u00e9\n\u202e".encode() + b"\xff"))
+    café\n\u202e\xff
+    """
+    if not isinstance(data, bytes):
+        data = str(data).encode(errors="replace")
+    text = data[:limit].decode(errors="backslashreplace")
+    shown = "".join(c if c.isprintable() or c in keep else ascii(c)[1:-1] for c in text)
+    return shown + ("…" if len(data) > limit else "")
+
+
+def format_message(text: str) -> Markup:
+    """Return a message as HTML, with what it has in backticks as code.
+
+    >>> print(format_message("Run `a <b>`."))
+    Run <code>a &lt;b&gt;</code>.
+    """
+    return Markup(re.sub(r"`([^`]+)`", r"<code>\1</code>", str(escape(text))))
+
+
+def format_size(count: int | None) -> str:
+    """Return a number of bytes with a unit.
+
+    >>> [format_size(count) for count in (512, 1536, 120 << 20)]
+    ['512 B', '1.5 KiB', '120 MiB']
+    """
+    if count is None:
+        return "–"
+    size = float(count)
+    for unit in ("B", "KiB", "MiB", "GiB", "TiB"):
+        if size < 1024 or unit == "TiB":
+            break
+        size /= 1024
+    return f"{size:.{int(unit != 'B' and size < 100)}f} {unit}"
+
+
+def format_number(number: int | None) -> str:
+    """Return a number with separators."""
+    return "–" if number is None else f"{number:,}"
+
+
+def format_count(number: int, noun: str) -> str:
+    """Return a number of things: `1 key`, `3,000 keys`."""
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"
+
+
+def format_slots(slots: int) -> str:
+    """Return the first ranges of a bitmap of slots."""
+    ranges = find_ranges(slots)
+    words = [str(a) if a == b else f"{a}–{b}" for a, b in ranges[:MAX_RANGES_SHOWN]]
+    rest = len(ranges) - len(words)
+    return ", ".join(words) + (f" and {format_count(rest, 'more range')}" if rest else "")
+
+
+def quote_key(name: bytes) -> str:
+    """Return a key's name as one word for redis-cli, which any URL or form can carry."""
+    return quote_if_needed(name).decode()
+
+
+def link_key(key: KeyRef) -> str:
+    """Return the URL of a key's page, or an empty text if its name is too long for one."""
+    name = quote_key(key.name[:MAX_URL_LENGTH])
+    url = "/keys/value?" + urlencode({"name": name, "db": key.database, "on": key.master})
+    return url if len(url) <= MAX_URL_LENGTH else ""
+
+
+def link_prefix(prefix: bytes, database: int) -> str:
+    """Return the URL of the search for the keys with a prefix."""
+    pattern = re.sub(rb"([*?\[\\])", rb"\\\1", prefix) + b"*"
+    return "/keys?" + urlencode({"pattern": pattern, "db": database})
+
+
+def link_server(address: Address | str) -> str:
+    """Return the URL of a server's page."""
+    return f"/servers/{quote(str(address), safe=':')}"
+
+
+FILTERS: Final[dict[str, Callable[..., Any]]] = {
+    "data": format_data,
+    "duration": format_seconds,
+    "key_url": link_key,
+    "message": format_message,
+    "number": format_number,
+    "plural": format_count,
+    "prefix_url": link_prefix,
+    "quoted": quote_key,
+    "server_url": link_server,
+    "size": format_size,
+    "slots": format_slots,
+}

@@ -1,0 +1,95 @@
+"""Searching keys, viewing one, and analyzing all."""
+
+from __future__ import annotations
+
+from typing import Any
+from urllib.parse import urlencode
+
+from starlette.responses import RedirectResponse, Response
+
+from sentrio.cluster.machine.slots import key_slot
+from sentrio.cluster.operator.console.keyspace import LENGTH_COMMANDS, KeyRef, Position
+from sentrio.cluster.operator.console.pages.handling import (
+    Visit,
+    attempt,
+    page,
+    read_form,
+    within_timeout,
+)
+from sentrio.cluster.operator.console.values import ValueReader
+from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.node.protocol.words import split_words
+
+
+@page
+async def search(visit: Visit) -> Response:
+    """Show a page of the keys that match `pattern` and `type` in the database `db`."""
+    pattern, kind, database = visit.get_bytes("pattern"), visit.get("type"), visit.get_number("db")
+    start = None
+    if visit.get("on"):
+        start = Position(visit.find_server(visit.get("on")).address, visit.get_number("cursor"))
+    keyspace = visit.account.keyspace
+    result, error = await attempt(keyspace.search(pattern or b"*", kind, database, start))
+    following = ""
+    if result is not None and result.next is not None:
+        query = {"pattern": pattern, "type": kind, "db": database}
+        following = "/keys?" + urlencode(query | {"on": result.next[0], "cursor": result.next[1]})
+    return visit.render(
+        "keys.html",
+        pattern=visit.get("pattern"),
+        kind=kind,
+        kinds=LENGTH_COMMANDS,
+        database=database,
+        is_continued=start is not None,
+        result=result,
+        following=following,
+        error=error,
+    )
+
+
+@page
+async def show_value(visit: Visit) -> Response:
+    """Show the key `name`, and the part of its value that begins at `at`."""
+    words = split_words(visit.get_bytes("name")) or []
+    if len(words) != 1:
+        raise Refused("The key's name must be one word, quoted as for redis-cli.")
+    name, keyspace, survey = words[0], visit.account.keyspace, visit.console.survey
+    # Outside a cluster, sentinels may monitor several masters, each with its own keys.
+    hinted = [m.address for m in keyspace.masters if str(m.address) == visit.get("on")]
+    master = hinted[0] if hinted and not survey.is_cluster else keyspace.find_owner(name)
+    key = KeyRef(name, visit.get_number("db"), master)
+    context: dict[str, Any] = {"key": key, "slot": key_slot(name), "at": visit.get("at")}
+    found = await within_timeout(keyspace.describe([key]))
+    if not found:
+        return visit.render("value.html", 404, facts=None, **context)
+    reader = ValueReader(keyspace, found[0])
+    value, error = await attempt(reader.read(visit.get("at")))
+    groups = None
+    if value is not None and found[0].kind == "stream":
+        groups, error = await attempt(reader.read_groups())
+    return visit.render(
+        "value.html", facts=found[0], value=value, groups=groups, error=error, **context
+    )
+
+
+@page
+async def show_analysis(visit: Visit) -> Response:
+    """Show the biggest and the hottest keys and the memory by prefix, as far as they are known."""
+    return visit.render("analysis.html", analysis=visit.account.analysis)
+
+
+@page
+async def analyze(visit: Visit) -> Response:
+    """Start or stop an analysis."""
+    form, analysis = await read_form(visit.request), visit.account.analysis
+    text = form.get("db", "0")
+    if not (text.isascii() and text.isdecimal() and len(text) < 10):
+        raise Refused(f"'{text}' is not the number of a database.")
+    if form.get("task") == "memory":
+        analysis.measure_memory(int(text))
+    elif form.get("task") == "hot":
+        visit.require_changes_allowed()  # HOTKEYS replaces what someone else has measured
+        analysis.find_hot_keys(int(text))
+    else:
+        analysis.slot.stop()
+    return RedirectResponse("/keys/analysis", 303)

@@ -1,0 +1,115 @@
+"""What takes the nodes too long to be asked for with each page.
+
+Each report is fetched in the background when a page wants it and the last one is outdated. So no
+page waits for one, and the nodes are not asked while nobody looks.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable, Hashable
+from contextlib import closing
+from typing import Any, Final, Generic, NamedTuple, TypeVar
+
+import trio
+
+from sentrio.cluster.operator.cli.display import EventDisplay
+from sentrio.cluster.operator.console.command_docs import CommandHelp, read_command_docs
+from sentrio.cluster.operator.console.jobs import describe_failure
+from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.tool.inspection import CheckRequest, check
+from sentrio.cluster.operator.tool.loads import measure_loads
+
+T = TypeVar("T")
+
+MIN_AGE_SECONDS: Final = 2.0
+"""How long a report is kept although it has failed, or the deployment has changed."""
+MAX_FETCH_SECONDS: Final = 60.0
+LOAD_SAMPLE_SECONDS: Final = 1.0
+
+
+class SlotLoads(NamedTuple):
+    """Each slot's share of the load, and the names of the metrics that it combines."""
+
+    shares: dict[int, float]
+    metrics: list[str]
+
+
+class Report(Generic[T]):
+    """The last result of ``fetch``, which is outdated after ``max_age`` seconds.
+
+    ``value`` is None until there is one. ``error`` says why the last attempt has failed.
+    """
+
+    def __init__(
+        self, fetch: Callable[[NodePool], Awaitable[T]], max_age: float, owner: Reports
+    ) -> None:
+        self.value: T | None = None
+        self.error = ""
+        self._fetch = fetch
+        self._max_age = max_age
+        self._owner = owner
+        self._fetched_at = -math.inf  # inf while it is being fetched
+        self._situation: Hashable = None
+
+    def request(self, situation: Hashable = None) -> Report[T]:
+        """Return the report as it is, and renew it if it is old or of another ``situation``."""
+        is_suspect = self.error or situation != self._situation
+        if trio.current_time() - self._fetched_at > (
+            MIN_AGE_SECONDS if is_suspect else self._max_age
+        ):
+            self._fetched_at, self._situation = math.inf, situation
+            self._owner.nursery.start_soon(self._renew)
+        return self
+
+    async def _renew(self) -> None:
+        try:
+            with trio.fail_after(MAX_FETCH_SECONDS), closing(self._owner.open_pool()) as pool:
+                self.value, self.error = await self._fetch(pool), ""
+        except trio.TooSlowError:
+            self.value, self.error = None, f"The nodes took more than {MAX_FETCH_SECONDS:g} s."
+        except Exception as error:
+            self.value, self.error = None, describe_failure(error)
+        self._fetched_at = trio.current_time()
+        self._owner.on_change()
+
+
+class Reports:
+    """The reports of one user. ``open_pool`` returns connections with that user's rights."""
+
+    def __init__(
+        self,
+        open_pool: Callable[[], NodePool],
+        nursery: trio.Nursery,
+        on_change: Callable[[], None],
+    ) -> None:
+        self.open_pool = open_pool
+        self.nursery = nursery
+        self.on_change = on_change
+        self.findings = Report(_check, 60.0, self)
+        self.loads = Report(_measure_slots, 10.0, self)
+        self.commands = Report(_read_commands, 600.0, self)
+
+
+async def _check(pool: NodePool) -> list[dict[str, Any]]:
+    """Return the findings of `sentrio cluster check`, as in its JSON document."""
+    request = CheckRequest(strays=False, strict=False, ignored=(), sentinel=None)
+    document, _ = await check(pool, request, EventDisplay(lambda _: None))
+    return list(document["findings"])
+
+
+async def _measure_slots(pool: NodePool) -> SlotLoads:
+    topology = await pool.survey()
+    try:
+        return SlotLoads(*await measure_loads(pool, topology, "load", LOAD_SAMPLE_SECONDS))
+    except Refused:  # Servers without CLUSTER SLOT-STATS can still count their keys.
+        keys: dict[int, int] = {}
+        for master in topology.masters():
+            keys |= await pool.count_own_keys(master, master.me.slot_set)
+        total = sum(keys.values())
+        return SlotLoads({slot: count / total for slot, count in keys.items()}, ["keys"])
+
+
+async def _read_commands(pool: NodePool) -> dict[str, CommandHelp]:
+    return read_command_docs(await pool.call(pool.entry, "COMMAND", "DOCS"))

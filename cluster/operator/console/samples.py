@@ -1,0 +1,74 @@
+"""The recent history of a few figures, for the charts."""
+
+from __future__ import annotations
+
+import time
+from typing import Final, NamedTuple
+
+from sentrio.cluster.operator.observer.survey import NodeStatus, Survey
+from sentrio.node.client.address import Address
+
+WINDOW_SECONDS: Final = 300
+MIN_INTERVAL_SECONDS: Final = 0.9
+"""Surveys come once a second, and more often during a change."""
+
+
+class Sample(NamedTuple):
+    """The deployment at the Unix time ``at``. None is a figure that does not exist at that time.
+
+    ``requests`` (per second) and ``memory`` (bytes) are the sums over all masters. ``latency`` is
+    the slowest master's round trip in milliseconds, ``hit_rate`` the percentage of key lookups
+    since the last sample that found their key, and ``lag`` the bytes that the last replica lacks.
+    """
+
+    at: float
+    requests: int | None
+    latency: float | None
+    memory: int | None
+    hit_rate: float | None
+    lag: int | None
+
+
+class Samples:
+    """The samples of the last WINDOW_SECONDS."""
+
+    def __init__(self) -> None:
+        self._samples: list[Sample] = []
+        self._previous: dict[Address, NodeStatus] = {}
+        self._added_at = -MIN_INTERVAL_SECONDS
+
+    def add(self, survey: Survey) -> None:
+        """Take a sample, unless one was just taken."""
+        if time.monotonic() - self._added_at < MIN_INTERVAL_SECONDS:
+            return
+        self._added_at, now = time.monotonic(), round(time.time(), 1)
+        nodes = {node.address: node for node in survey.nodes if node.is_reachable}
+        masters = [node for node in survey.masters if node.is_reachable]
+        sample = Sample(
+            now,
+            requests=sum(node.ops for node in masters) if masters else None,
+            latency=max((node.round_trip_ms for node in masters), default=None),
+            memory=sum(node.memory for node in masters) if masters else None,
+            hit_rate=self._measure_hit_rate(nodes),
+            lag=max((node.lag for node in nodes.values() if node.lag is not None), default=None),
+        )
+        self._previous = nodes
+        # The system's clock may have been set back, and a chart needs ascending times.
+        self._samples = [s for s in self._samples if now - WINDOW_SECONDS <= s.at < now]
+        self._samples.append(sample)
+
+    def as_json(self) -> dict[str, list[float | None]]:
+        """Return a list of values for each field of a sample."""
+        return {
+            name: [each[at] for each in self._samples] for at, name in enumerate(Sample._fields)
+        }
+
+    def _measure_hit_rate(self, nodes: dict[Address, NodeStatus]) -> float | None:
+        hits = misses = 0
+        for address, now in nodes.items():
+            then = self._previous.get(address)
+            # A restart and CONFIG RESETSTAT reset the counters.
+            if then is not None and now.hits >= then.hits and now.misses >= then.misses:
+                hits += now.hits - then.hits
+                misses += now.misses - then.misses
+        return round(100 * hits / (hits + misses), 1) if hits or misses else None

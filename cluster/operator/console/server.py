@@ -1,0 +1,94 @@
+"""The web application, and the server that runs it until a signal arrives."""
+
+from __future__ import annotations
+
+import logging
+import signal
+import socket
+import ssl
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+import hypercorn.trio
+import trio
+from hypercorn.config import Config
+from starlette.applications import Starlette
+from starlette.middleware import Middleware
+from starlette.routing import Mount
+from starlette.staticfiles import StaticFiles
+
+from sentrio.cluster.operator.console.guard import Guard
+from sentrio.cluster.operator.console.pages import ROUTES
+from sentrio.cluster.operator.console.pages.handling import show_http_error
+from sentrio.cluster.operator.console.settings import Settings
+from sentrio.cluster.operator.console.state import Console
+from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.observer.observer import DeploymentObserver
+from sentrio.cluster.operator.observer.supervised import SupervisedProcesses
+from sentrio.node.client.address import Address
+from sentrio.node.system.network import describe_failure
+
+STATIC_FOLDER: Final = Path(__file__).with_name("static")
+REQUEST_TIMEOUT_SECONDS: Final = 60
+"""How long a connection may stay open between requests."""
+
+
+def make_application(console: Console) -> Starlette:
+    """Return the ASGI application."""
+    application = Starlette(
+        routes=[*ROUTES, Mount("/static", StaticFiles(directory=STATIC_FOLDER))],
+        middleware=[Middleware(Guard, host_names=console.settings.host_names)],
+        exception_handlers={404: show_http_error, 405: show_http_error},
+    )
+    application.state.console = console
+    return application
+
+
+async def serve(
+    settings: Settings,
+    observer: DeploymentObserver,
+    processes: SupervisedProcesses | None,
+    on_listening: Callable[[Settings], None],
+) -> None:
+    """Run a console until SIGINT or SIGTERM. Raises Refused if it cannot listen."""
+    config = _configure(settings)
+    listener = _listen(settings.address)
+    settings = replace(settings, address=Address(settings.address.host, listener.getsockname()[1]))
+    config.bind = [f"fd://{listener.detach()}"]
+    with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
+        async with trio.open_nursery() as nursery:
+            console = Console(settings, observer, processes, nursery)
+            nursery.start_soon(hypercorn.trio.serve, make_application(console), config)  # type: ignore[arg-type]
+            on_listening(settings)
+            await anext(signals)
+            nursery.cancel_scope.cancel()
+
+
+def _configure(settings: Settings) -> Config:
+    config = Config()
+    config.include_server_header = False
+    config.keep_alive_timeout = REQUEST_TIMEOUT_SECONDS
+    config.errorlog = logging.getLogger("console")  # which prints errors only
+    if settings.certificate:
+        config.certfile, config.keyfile = map(str, settings.certificate)
+        try:
+            config.create_ssl_context()
+        except (OSError, ssl.SSLError) as error:
+            raise Refused(
+                f"{config.certfile} and {config.keyfile} are not a certificate and its key in PEM "
+                f"format: {error}"
+            ) from None
+    return config
+
+
+def _listen(address: Address) -> socket.socket:
+    family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
+    try:
+        return socket.create_server(address, family=family)
+    except OSError as error:
+        raise Refused(
+            f"The console cannot listen on {address}: {describe_failure(error)}. Choose another "
+            "--port or --bind."
+        ) from None

@@ -1,0 +1,34 @@
+"""Lets iptables tell the processes of `sentrio up` apart, although they share one address.
+
+Ports identify only the connections that a process accepts. So each process also gets a
+supplementary group, which iptables can match for every socket that it has. That takes root.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import datetime as dt
+import os
+from typing import Final
+
+FIRST_GROUP: Final = 1_400_000_000
+"""Far above the IDs that systems assign. A process's group is this plus its port."""
+
+
+def join_group(port: int) -> None:
+    """Mark this process as the one that listens on a port, if it has the privilege to."""
+    with contextlib.suppress(OSError):
+        os.setgroups([*os.getgroups(), FIRST_GROUP + port])
+
+
+def has_group() -> bool:
+    """Return whether :func:`join_group` has worked for this process, and so for its siblings."""
+    return any(FIRST_GROUP <= group < FIRST_GROUP + (1 << 16) for group in os.getgroups())
+
+
+def make_drop_rule(port: int, seconds: float) -> list[str]:
+    """Return a rule that drops all that a process sends. It expires even if nobody deletes it."""
+    end = dt.datetime.now(dt.UTC) + dt.timedelta(seconds=seconds)
+    owner = ["-m", "owner", "--gid-owner", str(FIRST_GROUP + port), "--suppl-groups"]
+    expiry = ["-m", "time", "--datestop", f"{end:%Y-%m-%dT%H:%M:%S}"]
+    return ["OUTPUT", "-o", "lo", *owner, *expiry, "-j", "DROP"]

@@ -1,0 +1,67 @@
+"""Describes what has changed between two surveys, a line for each event."""
+
+from __future__ import annotations
+
+import datetime as dt
+from typing import Final
+
+from sentrio.cluster.operator.observer.survey import (
+    CONNECTING,
+    LINK_DOWN,
+    OK,
+    NodeStatus,
+    ServerRole,
+    Severity,
+    Survey,
+)
+
+RECENT: Final = dt.timedelta(seconds=5)
+"""How long the consequences of a failover are not reported again as events of their own."""
+
+
+def compare(before: Survey, after: Survey, now: dt.datetime) -> list[tuple[str, Severity]]:
+    """Return the events between two surveys. Changes in statistics are ignored."""
+    events: list[tuple[str, Severity]] = []
+    promoted = {failover.new for failover in after.failovers if now - failover.at < RECENT}
+    changes: dict[tuple[str, Severity], list[NodeStatus]] = {}
+    old = {node.address: node for node in before.all()}
+    for node in after.all():
+        was = old.pop(node.address, None)
+        if was is None:
+            if node.role not in (ServerRole.SENTINEL, ServerRole.ROUTER, ServerRole.UNKNOWN):
+                events.append((f"{node.address} joined as {_describe(node)}", Severity.GOOD))
+            continue
+        is_new = was.state == CONNECTING and node.state == OK
+        # The program that has started a process already reports its exit and restart.
+        is_reported = node.ended or (was.ended and not node.is_reachable)
+        is_known = is_new or is_reported or _is_orphaned(node, was, after)
+        if node.state != was.state and not is_known:
+            changes.setdefault((node.state, node.level), []).append(node)
+        if str(node.address) in promoted or not node.is_reachable or not was.is_reachable:
+            continue
+        if node.role is not was.role:
+            events.append((f"{node.address} is now {_describe(node)}", Severity.GOOD))
+        elif node.master != was.master:
+            events.append((f"{node.address} now follows {node.master}", Severity.GOOD))
+        elif node.slots != was.slots and node.role is ServerRole.MASTER:
+            slots, then = node.slots.bit_count(), was.slots.bit_count()
+            events.append((f"{node.address} now has {slots} slots, {then} before", Severity.GOOD))
+    for (state, level), nodes in changes.items():
+        others = f" and {len(nodes) - 1} more" if len(nodes) > 1 else ""
+        events.append((f"{nodes[0].address}{others}: {state}", level))
+    events += [(f"{address} left", Severity.GOOD) for address in sorted(old)]
+    return events
+
+
+def _is_orphaned(node: NodeStatus, was: NodeStatus, after: Survey) -> bool:
+    """Return whether a replica has lost or regained its link only because its master failed."""
+    if LINK_DOWN not in (node.state, was.state):
+        return False
+    master = None if was.master is None else after.find(was.master)
+    return master is not None and not master.is_reachable
+
+
+def _describe(node: NodeStatus) -> str:
+    if node.role is ServerRole.MASTER:
+        return f"a master with {node.slots.bit_count()} slots" if node.slots else "a master"
+    return f"a replica of {node.master}"

@@ -1,0 +1,136 @@
+"""Parses what sentinels reply, announce and publish, whether they are Sentrio's or Redis's."""
+
+from __future__ import annotations
+
+import datetime as dt
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from sentrio.cluster.operator.deployment.sentinels import DOWN_FLAGS
+from sentrio.cluster.operator.observer.failovers import Milestone
+from sentrio.cluster.operator.observer.survey import LogEvent, Severity
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply, parse_pairs
+
+SHOWN_EVENTS: Final = (
+    "+sdown",
+    "-sdown",
+    "+odown",
+    "-odown",
+    "+try-failover",
+    "+switch-master",
+    "-failover-abort",
+    "+tilt",
+    "-tilt",
+)
+"""The name prefixes of the events to show. Other events are about discovery, votes and the steps
+of a failover.
+"""
+ALARMS: Final = ("+odown", "-failover-abort", "+tilt")
+MILESTONES: Final = {
+    "+sdown": Milestone.SUSPECTED,
+    "+odown": Milestone.DOWN,
+    "+elected-leader": Milestone.ELECTED,
+    "+promoted-slave": Milestone.PROMOTED,
+    "+switch-master": Milestone.PROMOTED,
+    "-failover-abort": Milestone.ABORTED,
+    "-sdown": Milestone.RECOVERED,
+}
+"""By the prefix of an event's name."""
+
+
+@dataclass(frozen=True, slots=True)
+class MasterStatus:
+    """A master that a sentinel monitors. ``cluster`` is empty if it is not part of one.
+
+    The sentinel suspects it after ``timeout`` seconds of silence.
+    """
+
+    name: str
+    address: Address
+    flags: frozenset[str]
+    cluster: str = ""
+    timeout: float = 0.0
+
+    @property
+    def is_down(self) -> bool:
+        """Whether the sentinel reports the master as down."""
+        return any(flag in self.flags for flag in DOWN_FLAGS)
+
+    @property
+    def is_failing_over(self) -> bool:
+        """Whether a sentinel is replacing the master."""
+        return "failover_in_progress" in self.flags
+
+
+def read_masters(reply: Reply) -> list[MasterStatus]:
+    """Parse the reply to SENTINEL MASTERS. An error reply yields an empty list."""
+    if not isinstance(reply, list):
+        return []
+    return [
+        MasterStatus(
+            name=fields["name"],
+            address=_address(fields),
+            flags=frozenset(fields["flags"].split(",")),
+            cluster=fields.get("cluster", ""),
+            timeout=int(fields.get("down-after-milliseconds", 0)) / 1000,
+        )
+        for fields in map(parse_pairs, reply)
+    ]
+
+
+def read_peers(reply: Sequence[Reply]) -> list[Address]:
+    """Parse the reply to SENTINEL SENTINELS."""
+    return [_address(fields) for fields in map(parse_pairs, reply)]
+
+
+def read_event(message: Reply) -> LogEvent | None:
+    """Return the event that a sentinel has published, or None if it is not shown."""
+    if not isinstance(message, list) or message[0] != b"pmessage":
+        return None
+    channel, payload = (word.decode(errors="replace") for word in message[2:4])
+    if not channel.startswith(SHOWN_EVENTS):
+        return None
+    level = Severity.BAD if channel.startswith(ALARMS) else Severity.GOOD
+    return LogEvent(
+        dt.datetime.now().astimezone(), f"sentinel: {channel} {shorten(payload)}", level
+    )
+
+
+def read_milestone(message: Reply) -> tuple[Milestone, Address] | None:
+    """Return the step of a failover that a sentinel has published, and the old master's address."""
+    if not isinstance(message, list) or message[0] != b"pmessage":
+        return None
+    channel, payload = (word.decode(errors="replace") for word in message[2:4])
+    words = payload.split(" ")
+    if channel == "+switch-master":  # NAME OLD-HOST OLD-PORT NEW-HOST NEW-PORT
+        address = words[1:3]
+    elif channel == "+promoted-slave":  # slave NAME HOST PORT @ MASTER-NAME HOST PORT
+        address = words[6:8]
+    else:  # ROLE NAME HOST PORT ...
+        address = words[2:4] if words[0] == "master" else []
+    for prefix, milestone in MILESTONES.items():
+        if channel.startswith(prefix) and len(address) == 2 and address[1].isdecimal():
+            return milestone, Address(address[0], int(address[1]))
+    return None
+
+
+def shorten(payload: str) -> str:
+    """Return the role and address of the instance that an event is about.
+
+    Other payloads are returned as they are.
+    """
+    words = payload.split(" ")
+    if len(words) >= 4 and words[3].isdigit() and words[0] in ("master", "slave", "sentinel"):
+        role = "replica" if words[0] == "slave" else words[0]
+        return " ".join([role, str(Address(words[2], int(words[3])))])
+    # +switch-master: the name, the old address and the new one
+    if len(words) == 5 and words[2].isdigit() and words[4].isdigit():
+        old, new = Address(words[1], int(words[2])), Address(words[3], int(words[4]))
+        return f"{old} to {new}"
+    return payload
+
+
+def _address(fields: Mapping[str, Any]) -> Address:
+    return Address(fields["ip"], int(fields["port"]))

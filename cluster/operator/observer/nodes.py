@@ -1,0 +1,200 @@
+"""Discovers nodes from the reports of other nodes, and runs a probe for each."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Iterator, Sequence
+from typing import Final
+
+import trio
+
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.observer.failovers import NodeObservation, find_orphans
+from sentrio.cluster.operator.observer.probes import NodeProbe, read_master
+from sentrio.node.client.address import Address
+from sentrio.node.client.info import list_replicas
+from sentrio.node.client.topology import NodeLine
+
+PROBE_INTERVAL_SECONDS: Final = 1.0
+"""The normal interval between polls of a node."""
+MAX_FAST_POLL_SECONDS: Final = 60.0
+"""How long the replicas of a failed master are polled at the fast interval."""
+FORGET_AFTER_SECONDS: Final = 300.0
+"""Seconds after which an unreachable standalone node is dropped, if no other node reports it."""
+
+
+class NodeTracker:
+    """All nodes, each with one probe.
+
+    ``lines`` is the cluster as one up-to-date node sees it, or empty without cluster mode. Nodes
+    for which ``is_kept`` holds are shown even if no other node reports them.
+    """
+
+    def __init__(
+        self, pool: NodePool, is_kept: Callable[[Address], bool], on_change: Callable[[], None]
+    ) -> None:
+        self.probes: dict[Address, NodeProbe] = {}
+        self.lines: Sequence[NodeLine] = ()
+        self._pool = pool
+        self._is_kept = is_kept
+        self._on_change = on_change
+        self._view_source: NodeProbe | None = None
+        self._reporter = Address("", 0)  # the node whose view ``lines`` is
+        # Other addresses of the same nodes, as replicas or the cluster report them.
+        self._aliases: dict[Address, Address] = {}
+
+    def resolve(self, address: Address) -> Address:
+        """Return the address at which a node is observed."""
+        return self._aliases.get(address, address)
+
+    def locate(self, line: NodeLine) -> Address:
+        """Return the address at which the node of one of ``lines`` is observed."""
+        # A node may not know its own address yet.
+        is_own = "myself" in line.flags
+        return self.resolve(self._reporter if is_own else Address(line.host, line.port))
+
+    def names(self) -> dict[str, Address]:
+        """Return the addresses of the cluster's nodes by ID."""
+        return {line.id: self.locate(line) for line in self.lines}
+
+    def answering(self) -> list[Address]:
+        """Return the addresses of the nodes that answer."""
+        return [a for a, probe in self.probes.items() if probe.has_answered and not probe.fault]
+
+    def add(self, address: Address, nursery: trio.Nursery) -> None:
+        """Observe a node."""
+        address = self.resolve(address)
+        if address not in self.probes and address.host and address.port:
+            connection = self._pool.open(address, self._pool.timeout)
+            probe = self.probes[address] = NodeProbe(
+                connection, PROBE_INTERVAL_SECONDS, self._on_change
+            )
+            nursery.start_soon(probe.run)
+
+    def clear(self) -> None:
+        """Forget all nodes."""
+        for address in list(self.probes):
+            self._remove(address)
+        self._aliases.clear()
+        self.lines = ()
+
+    def discover(self, nursery: trio.Nursery, now: float) -> None:
+        """Add the nodes that others report, and remove those that have left."""
+        self._merge()
+        self._choose_view_source()
+        reported = {self.resolve(address) for address in self._list()}
+        for address in reported:
+            self.add(address, nursery)
+        for address, probe in list(self.probes.items()):
+            if address not in reported and not self._is_kept(address):
+                if self.lines or (probe.measure_silence(now) or 0.0) > FORGET_AFTER_SECONDS:
+                    self._remove(address)
+
+    def _list(self) -> Iterator[Address]:
+        """Yield the addresses of all nodes that the cluster knows, or that other nodes report."""
+        for line in self.lines:
+            if line.is_member:
+                yield self.locate(line)
+        if self.lines:
+            return
+        yield from self.answering()
+        for probe in self.probes.values():
+            master = read_master(probe.info)
+            if master is not None:
+                yield master
+            yield from list_replicas(probe.info)
+
+    def _merge(self) -> None:
+        """Keep one probe of each node that has several addresses.
+
+        Prefer the address that other nodes report, since the operator's may belong to a load
+        balancer. Fall back to the operator's address if the reported one is unreachable from here.
+        """
+        known: dict[str, Address] = {}
+        for address, probe in list(self.probes.items()):
+            run_id = probe.server.get("run_id", "")
+            if run_id and not probe.fault:
+                if run_id in known:
+                    self._alias(known[run_id], address)
+                known[run_id] = address
+        for address, probe in list(self.probes.items()):
+            if probe.own is not None and probe.own.has_address:
+                reported = self.probes.get(Address(probe.own.host, probe.own.port))
+                if reported is not None and reported.fault and not reported.has_answered:
+                    self._alias(reported.address, address)
+
+    def _alias(self, other: Address, address: Address) -> None:
+        if other != address:
+            self._aliases[other] = address
+            if other in self.probes:
+                self._remove(other)
+
+    def _remove(self, address: Address) -> None:
+        probe = self.probes.pop(address)
+        probe.scope.cancel()
+        if probe is self._view_source:
+            self._view_source = None
+
+    def _choose_view_source(self) -> None:
+        """Choose the node whose view of the cluster is used.
+
+        A node that is cut off from the others has an old epoch, or reports the cluster as down.
+        """
+        candidates = [self.probes[a] for a in self.answering() if self.probes[a].is_cluster]
+        if not candidates:
+            return
+
+        def rank(probe: NodeProbe) -> tuple[bool, int, bool]:
+            epoch = int(probe.cluster.get("cluster_current_epoch", 0))
+            return probe.cluster.get("cluster_state") == "ok", epoch, probe is self._view_source
+
+        best = max(candidates, key=rank)
+        if best is not self._view_source:
+            if self._view_source is not None:
+                self._view_source.is_view_source = False
+            best.is_view_source = True
+            if not best.lines:
+                best.poll_now()
+            self._view_source = best
+        if best.lines:
+            self.lines = best.lines
+            self._reporter = best.address
+
+    def collect_observations(self, now: float) -> dict[Address, NodeObservation]:
+        """Return what is known of each node that has ever answered."""
+        observations = {}
+        for address, probe in self.probes.items():
+            if probe.has_answered:
+                silence = probe.measure_silence(now)
+                master = read_master(probe.info)
+                observations[address] = NodeObservation(
+                    address,
+                    is_master=probe.role == "master",
+                    master=None if master is None else self.resolve(master),
+                    is_master_down=probe.is_master_down,
+                    polled_at=probe.polled_at,
+                    has_exited=probe.has_exited,
+                    master_since=probe.master_since,
+                    silent_since=None if silence is None else now - silence,
+                    writable_since=probe.writable_since,
+                )
+        return observations
+
+    def poll_fast(self, now: float, expected: Container[Address]) -> None:
+        """Poll failover candidates at the fast interval, to time a failover accurately.
+
+        The candidates are the replicas of failed masters, and of the masters in ``expected``.
+        """
+        seen = self.collect_observations(now).values()
+        orphans = find_orphans(
+            (
+                s
+                for s in seen
+                if s.silent_since is None or now - s.silent_since < MAX_FAST_POLL_SECONDS
+            ),
+            expected,
+        )
+        for address, probe in self.probes.items():
+            if address in orphans:
+                probe.poll_fast()
+            else:
+                probe.is_fast_polling = False

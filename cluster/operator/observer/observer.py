@@ -1,0 +1,347 @@
+"""Combines the answers of all nodes and sentinels into one survey per second."""
+
+from __future__ import annotations
+
+import contextlib
+import datetime as dt
+import math
+from collections import deque
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Final
+
+import trio
+
+from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.deployment.hello import HELLO_CHANNEL
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.deployment.routers import RouterReport, fetch_routers
+from sentrio.cluster.operator.observer.changes import compare
+from sentrio.cluster.operator.observer.failovers import (
+    DetectedFailover,
+    FailoverDetector,
+    Milestone,
+)
+from sentrio.cluster.operator.observer.monitoring import read_masters
+from sentrio.cluster.operator.observer.nodes import PROBE_INTERVAL_SECONDS, NodeTracker
+from sentrio.cluster.operator.observer.owner import ProcessOwner
+from sentrio.cluster.operator.observer.probes import get_integer, read_master
+from sentrio.cluster.operator.observer.reading import (
+    arrange,
+    list_warnings,
+    read_node,
+    read_router,
+    read_sentinel,
+)
+from sentrio.cluster.operator.observer.sentinels import SentinelTracker
+from sentrio.cluster.operator.observer.survey import (
+    FailoverEvent,
+    LogEvent,
+    NodeStatus,
+    ServerRole,
+    Severity,
+    Survey,
+)
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply, Word
+from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.info import parse_info
+from sentrio.node.client.login import Credentials
+from sentrio.node.client.topology import NodeLine
+from sentrio.node.system.network import Connector
+
+DEBOUNCE_SECONDS: Final = 0.05
+"""How long to wait for more replies after a poll or a change, before building a survey."""
+IDLE_INTERVAL_SECONDS: Final = 15.0
+"""The interval between polls while nobody is watching. Exits and events are still seen at once."""
+ALERT_SECONDS: Final = 20.0
+"""How long after a change the nodes are polled at the normal interval, although nobody watches."""
+SETTLING_TIME: Final = dt.timedelta(seconds=1)
+REENTRY_INTERVAL_SECONDS: Final = 5.0
+MAX_FAILOVERS: Final = 50
+MAX_EVENTS: Final = 200
+
+
+class DeploymentObserver:
+    """Observes a cluster, or masters with their replicas, and their sentinels.
+
+    ``entries`` are the addresses of some nodes, or of a sentinel. All other nodes and sentinels are
+    discovered. ``survey`` is the latest survey. The attribute ``sentinels`` is the minimum number
+    of sentinels expected, and ``has_loaded_history`` is true once their past failovers have been
+    read.
+    """
+
+    def __init__(
+        self,
+        network: Connector,
+        entries: Sequence[Address],
+        credentials: Credentials,
+        timeout: float,
+        owner: ProcessOwner | None = None,
+        sentinels: Sequence[Address] = (),
+    ) -> None:
+        self.survey = Survey(())
+        self.sentinels = len(sentinels)
+        self.has_loaded_history = False
+        self._entries = list(entries)
+        self._owner = owner
+        self._known_sentinels = sentinels
+        self._pool = NodePool(network, entries[0], credentials, timeout)
+        self._anonymous_pool = NodePool(network, entries[0], Credentials(), timeout)
+        is_kept = owner.owns if owner is not None else lambda _: False
+        self._nodes = NodeTracker(self._pool, is_kept, self._wake)
+        self._sentinels = SentinelTracker(
+            self._pool, self._anonymous_pool, self._wake, self._emit, self._note_milestone
+        )
+        self._watched_until = math.inf
+        self._changed_at = -math.inf
+        self._interval = PROBE_INTERVAL_SECONDS
+        self._routers: list[RouterReport] | None = None  # None until the nodes were first asked
+        self._detector = FailoverDetector()
+        self._failovers: deque[FailoverEvent] = deque(maxlen=MAX_FAILOVERS)
+        self._events: deque[LogEvent] = deque(maxlen=MAX_EVENTS)
+        self._listeners: list[Callable[[LogEvent], None]] = []
+        self._changed = trio.Event()
+        self.has_surveyed = trio.Event()  # set with the first survey
+
+    async def call(self, address: Address, *words: Word) -> Reply:
+        """Send a request to a node or a sentinel. Raises ErrorReply, Unreachable."""
+        if address in self._sentinels.probes:
+            return await self._sentinels.call(address, *words)
+        return await self._pool.call(address, *words)
+
+    def find_monitor(self, master: Address) -> tuple[Address, str] | None:
+        """Return a sentinel that answers and monitors this master, and the master's name."""
+        for address, probe in self._sentinels.probes.items():
+            for monitored in () if probe.fault else probe.masters:
+                if self._nodes.resolve(monitored.address) == master:
+                    return address, monitored.name
+        return None
+
+    def expect_failover(self, master: Address) -> None:
+        """Measure the next failover of a master from now on, because the operator requests it."""
+        self._detector.expect(master, trio.current_time())
+        self._wake()
+
+    def poll_normally_for(self, seconds: float) -> None:
+        """Poll rarely once this time has passed, which costs little. By default, it never does."""
+        self._watched_until = trio.current_time() + seconds
+        if seconds and self._interval > PROBE_INTERVAL_SECONDS:
+            self._changed.set()
+
+    async def enter(self) -> None:
+        """Determine whether the first entry is a node or a sentinel, and count the sentinels.
+
+        Raises Unreachable, Refused.
+        """
+        entry = self._entries[0]
+        try:
+            info = parse_info(await self._pool.call(entry, "INFO", "server"))
+            # The field is `redis_mode`, or `server_mode` in Valkey.
+            if "sentinel" not in (info.get("redis_mode"), info.get("server_mode")):
+                # The user's ACL may forbid PUBSUB.
+                with contextlib.suppress(ErrorReply):
+                    self.sentinels = await self._count_sentinels(entry)
+                return
+            masters = read_masters(await self._pool.call(entry, "SENTINEL", "MASTERS"))
+        except ErrorReply as error:
+            hint = " Use --askpass, or set SENTRIO_AUTH." if error.code == "NOAUTH" else ""
+            raise Unreachable(f"{entry}: {error.text}{hint}") from None
+        finally:
+            self._pool.close()
+        if not masters:
+            raise Refused(f"The sentinel {entry} does not monitor any master.")
+        self.sentinels = 1
+        self._entries = [master.address for master in masters]
+
+    async def _count_sentinels(self, node: Address) -> int:
+        """Return how many sentinels subscribe at a node. In a cluster, they may omit replicas."""
+        request = ("PUBSUB", "NUMSUB", HELLO_CHANNEL)
+        count = int((await self._pool.call(node, *request))[1])
+        if not count:
+            master = read_master(parse_info(await self._pool.call(node, "INFO", "replication")))
+            if master is not None:
+                with contextlib.suppress(Unreachable):
+                    count = int((await self._pool.call(master, *request))[1])
+        return count
+
+    async def run(
+        self,
+        on_survey: Callable[[Survey], None] | None = None,
+        on_event: Callable[[LogEvent], None] | None = None,
+    ) -> None:
+        """Observe until the caller cancels.
+
+        ``on_survey`` receives each survey, and ``on_event`` each event, which the surveys list too.
+        """
+        if on_event is not None:
+            self._listeners.append(on_event)
+        try:
+            async with trio.open_nursery() as nursery:
+                for address in self._entries:
+                    self._nodes.add(address, nursery)
+                for address in self._known_sentinels:
+                    self._sentinels.add(address, "", nursery)
+                nursery.start_soon(self._sentinels.find, self._nodes.answering, nursery)
+                nursery.start_soon(self._reenter, nursery)
+                nursery.start_soon(self._load_history)
+                nursery.start_soon(self._poll_routers)
+                while True:
+                    turn = math.floor(trio.current_time() / self._interval + 1)
+                    with trio.move_on_at(turn * self._interval + DEBOUNCE_SECONDS):
+                        await self._changed.wait()
+                        # Several servers often change at the same time.
+                        await trio.sleep(DEBOUNCE_SECONDS)
+                    self._changed = trio.Event()
+                    self._update(nursery, on_survey)
+        finally:
+            self._pool.close()
+            self._anonymous_pool.close()
+
+    async def _reenter(self, nursery: trio.Nursery) -> None:
+        """Start over from an entry if only that answers: its name may lead to new addresses."""
+        while True:
+            await trio.sleep(REENTRY_INTERVAL_SECONDS)
+            for entry in self._entries:
+                with contextlib.suppress(ErrorReply, Unreachable):
+                    if not self._nodes.answering() and entry not in self._nodes.probes:
+                        await self._pool.call(entry, "INFO", "server")
+                        await trio.sleep(2 * PROBE_INTERVAL_SECONDS)  # for the probes to answer
+                        if not self._nodes.answering():
+                            self._nodes.clear()
+                            self._nodes.add(entry, nursery)
+
+    async def _load_history(self) -> None:
+        """Add the failovers that the sentinels recorded before this run."""
+        found = await self._sentinels.fetch_history(self._nodes.names)
+        known = {(failover.old, failover.new) for failover in self._failovers}
+        found = [failover for failover in found if (failover.old, failover.new) not in known]
+        self._failovers.extend(sorted(found, key=lambda failover: failover.at, reverse=True))
+        self.has_loaded_history = True
+        self._wake()
+
+    async def _poll_routers(self) -> None:
+        """Keep asking one of our nodes in cluster mode for the routers."""
+        while True:
+            now = trio.current_time()
+            probes = self._nodes.probes
+            nodes = [
+                address
+                for address, probe in probes.items()
+                if probe.is_cluster
+                and "sentrio_version" in probe.server
+                and probe.measure_silence(now) is None
+            ]
+            if not nodes and not all(probe.has_result(now) for probe in probes.values()):
+                await trio.sleep(DEBOUNCE_SECONDS)
+                continue
+            found = await fetch_routers(self._pool, nodes)
+            is_first = self._routers is None
+            self._routers = (self._routers or []) if found is None else found
+            if is_first:
+                self._wake()
+            while trio.current_time() < now + self._interval:  # noqa: ASYNC110 (it may shrink)
+                await trio.sleep(PROBE_INTERVAL_SECONDS)
+
+    def _wake(self) -> None:
+        """Build a survey now, because something has changed."""
+        self._changed_at = trio.current_time()
+        self._changed.set()
+
+    def _note_milestone(self, milestone: Milestone, master: Address, timeout: float) -> None:
+        master = self._nodes.resolve(master)
+        self._detector.note(milestone, master, trio.current_time(), timeout)
+        for probe in self._nodes.probes.values():
+            followed = read_master(probe.info)
+            if followed is not None and self._nodes.resolve(followed) == master:
+                probe.poll_now()
+        self._wake()
+
+    def _set_interval(self, now: float) -> None:
+        is_idle = now > max(self._watched_until, self._changed_at + ALERT_SECONDS)
+        self._interval = IDLE_INTERVAL_SECONDS if is_idle else PROBE_INTERVAL_SECONDS
+        for probe in self._nodes.probes.values():
+            if probe.interval > self._interval:
+                probe.poll_now()
+            probe.interval = self._interval
+
+    def _emit(self, event: LogEvent) -> None:
+        self._events.appendleft(event)
+        for listener in self._listeners:
+            listener(event)
+
+    def _update(self, nursery: trio.Nursery, on_survey: Callable[[Survey], None] | None) -> None:
+        """Discover servers, recognize failovers, and publish a survey once all nodes are polled."""
+        now = trio.current_time()
+        self._nodes.discover(nursery, now)
+        self._set_interval(now)
+        self._nodes.poll_fast(now, self._detector.expected)
+        self._sentinels.discover(nursery)
+        for promotion in self._detector.observe(self._nodes.collect_observations(now), now):
+            self._report(promotion)
+        if not all(probe.has_result(now) for probe in self._nodes.probes.values()):
+            return
+        if self._routers is None:
+            return
+        before, after = self.survey, self._combine(now)
+        if before.nodes:
+            for text, level in compare(before, after, _now()):
+                self._emit(LogEvent(_now(), text, level))
+        for text in after.warnings:
+            if text not in before.warnings:
+                self._emit(LogEvent(_now(), text, Severity.TRANSIENT))
+        self.survey = replace(after, events=tuple(self._events))
+        self.has_surveyed.set()
+        if on_survey is not None:
+            on_survey(self.survey)
+
+    def _report(self, promotion: DetectedFailover) -> None:
+        old, new = str(promotion.old), str(promotion.new)
+        failover = FailoverEvent(_now(), old, new, promotion.cause, promotion.phases)
+        self._failovers.appendleft(failover)
+        took = "" if failover.seconds is None else f" after {failover.seconds:.2f} s"
+        self._emit(LogEvent(failover.at, f"{new} replaced {old}{took}"))
+
+    def _combine(self, now: float) -> Survey:
+        """Return the present state of all servers."""
+        lines = {self._nodes.locate(line): line for line in self._nodes.lines}
+        nodes = [self._read(address, lines.get(address), now) for address in self._nodes.probes]
+        masters = [node.address for node in nodes if node.role is ServerRole.MASTER]
+        sentinels = [
+            read_sentinel(address, probe, masters, now, self._describe_end(address))
+            for address, probe in self._sentinels.probes.items()
+        ]
+        routers = self._routers or []
+        # A new master warns of its sentinels and replicas until it has connected to them.
+        promoted = {each.new for each in self._failovers if _now() - each.at < SETTLING_TIME}
+        settled = [node for node in nodes if str(node.address) not in promoted]
+        is_any_up = any(router.is_up for router in routers)
+        return Survey(
+            routers=tuple(
+                read_router(each, is_any_up, self._describe_end(each.address)) for each in routers
+            ),
+            nodes=tuple(arrange(nodes)),
+            sentinels=tuple(sorted(sentinels, key=lambda node: node.address)),
+            failovers=tuple(self._failovers),
+            is_cluster=bool(lines),
+            warnings=tuple(list_warnings(settled, self._nodes.probes)),
+        )
+
+    def _read(self, address: Address, line: NodeLine | None, now: float) -> NodeStatus:
+        probe = self._nodes.probes[address]
+        master = self._detector.successors.get(address)
+        offset = None
+        followed = read_master(probe.info)
+        if master is None and followed is not None:
+            master = self._nodes.resolve(followed)
+            source = self._nodes.probes.get(master)
+            if source is not None and source.measure_silence(now) is None:
+                offset = get_integer(source.info, "master_repl_offset")
+        return read_node(address, probe, line, master, offset, now, self._describe_end(address))
+
+    def _describe_end(self, address: Address) -> str:
+        return "" if self._owner is None else self._owner.describe_end(address)
+
+
+def _now() -> dt.datetime:
+    return dt.datetime.now().astimezone()

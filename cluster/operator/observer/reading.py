@@ -1,0 +1,216 @@
+"""Turns the answers of nodes and sentinels into the rows of a survey."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from sentrio.cluster.operator.deployment.guarantees import find_sync_problems, read_sync_report
+from sentrio.cluster.operator.deployment.routers import RouterReport
+from sentrio.cluster.operator.observer.probes import REFUSED, NodeProbe, ServerProbe, get_integer
+from sentrio.cluster.operator.observer.sentinels import SentinelProbe
+from sentrio.cluster.operator.observer.survey import (
+    CONNECTING,
+    LINK_DOWN,
+    OK,
+    NodeStatus,
+    ServerRole,
+    Severity,
+)
+from sentrio.node.client.address import Address
+from sentrio.node.client.info import count_keys
+from sentrio.node.client.topology import NodeLine
+
+State = tuple[str, str, Severity]
+
+
+def read_node(
+    address: Address,
+    probe: NodeProbe,
+    line: NodeLine | None,
+    master: Address | None,
+    offset: int | None,
+    now: float,
+    end: str,
+) -> NodeStatus:
+    """Return a node's row.
+
+    ``line`` is the cluster's view of it. ``master`` is the master that it follows, or its successor
+    if it was replaced, and ``offset`` the replication offset of that master. ``end`` describes how
+    its process has ended, if that is known.
+    """
+    info = probe.info
+    silence = probe.measure_silence(now)
+    role = {"master": ServerRole.MASTER, "slave": ServerRole.REPLICA}.get(
+        probe.role, ServerRole.UNKNOWN
+    )
+    if line is not None and (silence is not None or role is ServerRole.UNKNOWN):
+        role = ServerRole.MASTER if line.is_master else ServerRole.REPLICA
+    if role is ServerRole.MASTER and master is not None:
+        role = ServerRole.UNKNOWN
+    state, detail, level = describe(probe, silence, end)
+    lag = None
+    if role is ServerRole.REPLICA and offset is not None and silence is None:
+        lag = max(0, offset - get_integer(info, "slave_repl_offset"))
+    sync = read_sync_report(info)
+    # A cluster's master without slots has no writes to guarantee.
+    has_data = role is ServerRole.REPLICA or line is None or bool(line.slots)
+    is_current = silence is None and probe.has_answered and has_data
+    return NodeStatus(
+        address,
+        role,
+        master,
+        slots=line.slots if line is not None else 0,
+        keys=sum(count_keys(info).values()),
+        memory=get_integer(info, "used_memory"),
+        memory_limit=get_integer(info, "maxmemory"),
+        ops=get_integer(info, "instantaneous_ops_per_sec"),
+        clients=get_integer(info, "connected_clients"),
+        lag=lag,
+        silent=None if silence is None else int(silence),
+        version=describe_version(probe.server),
+        state=state,
+        detail=detail,
+        level=level,
+        ended=silence is not None and bool(end),
+        guarantee=sync.guarantee if is_current else "",
+        is_in_sync=is_current and sync.is_member,
+        is_eligible=is_current and sync.is_eligible,
+        hits=get_integer(info, "keyspace_hits"),
+        misses=get_integer(info, "keyspace_misses"),
+        round_trip_ms=round(1000 * probe.round_trip, 3),
+    )
+
+
+def list_warnings(nodes: Sequence[NodeStatus], probes: Mapping[Address, NodeProbe]) -> list[str]:
+    """Return the problems of synchronous replication that these nodes report."""
+    current = [node for node in nodes if node.guarantee]
+    reports = {str(node.address): read_sync_report(probes[node.address].info) for node in current}
+    names = [str(node.address) for node in current if node.role is ServerRole.MASTER]
+    masters = {name: reports.pop(name) for name in names}
+    return [problem.text for problem in find_sync_problems(masters, reports)]
+
+
+def describe(probe: NodeProbe, silence: float | None, end: str = "") -> State:
+    """Return a node's state, its duration or progress, and its severity."""
+    info = probe.info
+    if silence is not None:
+        return describe_silence(probe, silence, end)
+    if not probe.has_answered:
+        return CONNECTING, "", Severity.TRANSIENT
+    if info.get("loading") == "1":
+        percent = info.get("loading_loaded_perc", "0").partition(".")[0]
+        return "loading", f"{percent}%", Severity.TRANSIENT
+    if probe.role == "slave" and info.get("master_link_status") != "up":
+        if info.get("master_sync_in_progress") == "1":
+            return "full resync", "", Severity.TRANSIENT
+        seconds = get_integer(info, "master_link_down_since_seconds")
+        return LINK_DOWN, f"{max(0, seconds)} s", Severity.BAD
+    sync_state = info.get("sync_state", "")
+    if sync_state in ("deposed", "stalled", "read-only"):
+        return sync_state, "", Severity.BAD
+    if sync_state == "starting":
+        return sync_state, "", Severity.TRANSIENT
+    if probe.cluster.get("cluster_state", OK) != OK:
+        return "cluster down", "", Severity.BAD
+    if "err" in (info.get("rdb_last_bgsave_status"), info.get("aof_last_write_status")):
+        return "saving fails", "", Severity.BAD
+    return OK, "", Severity.GOOD
+
+
+def describe_silence(probe: ServerProbe, silence: float, end: str = "") -> State:
+    """Return the state of a server that does not answer.
+
+    The downtime is included only if the server has answered before.
+    """
+    fault = probe.fault
+    if end:
+        # Such as "killed by SIGKILL", or "exited with code 1".
+        state, _, detail = end.split(" ", 2)
+        return state, "" if detail == "SIGKILL" else detail, Severity.BAD
+    if "NOAUTH" in fault or "WRONGPASS" in fault or "authentication" in fault:
+        return "wrong password", "", Severity.BAD
+    if "NOPERM" in fault:
+        return "no permission", "", Severity.BAD
+    duration = f"{int(silence)} s" if probe.has_answered else ""
+    return "down" if REFUSED in fault else "no answer", duration, Severity.BAD
+
+
+def describe_version(server: Mapping[str, str]) -> str:
+    """Return the program and its version, such as `Valkey 9.1.2`."""
+    for field, name in (("sentrio_version", "Sentrio"), ("valkey_version", "Valkey")):
+        if field in server:
+            return f"{name} {server[field]}"
+    return f"Redis {server['redis_version']}" if "redis_version" in server else ""
+
+
+def read_sentinel(
+    address: Address, probe: SentinelProbe, masters: Iterable[Address], now: float, end: str
+) -> NodeStatus:
+    """Return a sentinel's row. ``masters`` are the masters that are shown."""
+    silence = probe.measure_silence(now)
+    shown = set(masters)
+    watched = [master for master in probe.masters if master.address in shown]
+    state, detail, level = OK, "", Severity.GOOD
+    if silence is not None:
+        state, detail, level = describe_silence(probe, silence, end)
+    elif not probe.has_answered:
+        state, level = CONNECTING, Severity.TRANSIENT
+    elif any(master.is_failing_over for master in watched):
+        state, level = "failing over", Severity.TRANSIENT
+    elif down := sum(master.is_down for master in watched):
+        state, detail, level = "master down", "" if down == 1 else f"({down})", Severity.BAD
+    return NodeStatus(
+        address,
+        ServerRole.SENTINEL,
+        monitored=len(probe.masters),
+        silent=None if silence is None else int(silence),
+        state=state,
+        detail=detail,
+        level=level,
+        ended=silence is not None and bool(end),
+    )
+
+
+def read_router(report: RouterReport, is_any_up: bool, end: str) -> NodeStatus:
+    """Return a router's row. One that is down is less severe as long as another one is up."""
+    if report.is_up:
+        return NodeStatus(report.address, ServerRole.ROUTER)
+    return NodeStatus(
+        report.address,
+        ServerRole.ROUTER,
+        silent=report.silent,
+        state="down",
+        detail=f"{report.silent} s",
+        level=Severity.TRANSIENT if is_any_up else Severity.BAD,
+        ended=bool(end),
+    )
+
+
+def arrange(nodes: Sequence[NodeStatus]) -> list[NodeStatus]:
+    """Return each master followed by its replicas, including chained replicas.
+
+    The masters are in the order of their slots, or of their addresses.
+    """
+    followers: dict[Address | None, list[NodeStatus]] = {}
+    addresses = {node.address for node in nodes}
+    for node in sorted(nodes, key=_rank):
+        master = node.master if node.master in addresses else None
+        followers.setdefault(master, []).append(node)
+    found: list[NodeStatus] = []
+
+    def visit(address: Address | None) -> None:
+        for node in followers.pop(address, ()):
+            found.append(node)
+            visit(node.address)
+
+    visit(None)
+    # Two nodes may report each other as master during a failover.
+    for rest in list(followers):
+        visit(rest)
+    return found
+
+
+def _rank(node: NodeStatus) -> tuple[bool, int, Address]:
+    """Sort by the first slot. Masters without slots and other nodes come last."""
+    first = (node.slots & -node.slots).bit_length()
+    return first == 0, first, node.address

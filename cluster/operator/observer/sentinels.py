@@ -1,0 +1,209 @@
+"""Finds the sentinels of the nodes, polls them, and receives their events.
+
+Sentinels announce themselves on a channel of the nodes that they monitor (see
+`sentinel/machine/hello.py`). One announcement is enough: the sentinel then names the others.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import datetime as dt
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Final
+
+import trio
+
+from sentrio.cluster.operator.deployment.hello import find_sentinel
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.observer.failovers import Milestone
+from sentrio.cluster.operator.observer.monitoring import (
+    MasterStatus,
+    read_event,
+    read_masters,
+    read_milestone,
+    read_peers,
+)
+from sentrio.cluster.operator.observer.probes import ServerProbe
+from sentrio.cluster.operator.observer.survey import Cause, FailoverEvent, LogEvent
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply, Request, Word, parse_pairs
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply, Unreachable
+
+PROBE_INTERVAL_SECONDS: Final = 5.0
+"""The interval between polls of a sentinel. It can be long, since sentinels also publish events."""
+RETRY_INTERVAL_SECONDS: Final = 0.5
+
+
+class SentinelTracker:
+    """All sentinels that monitor the nodes.
+
+    ``pool`` has the credentials of the nodes, and ``anonymous_pool`` none: sentinels often need no
+    password even if the nodes do. ``on_milestone`` gets each step of a failover, with the master's
+    address and the seconds after which the reporting sentinel suspects it.
+    """
+
+    def __init__(
+        self,
+        pool: NodePool,
+        anonymous_pool: NodePool,
+        on_change: Callable[[], None],
+        on_event: Callable[[LogEvent], None],
+        on_milestone: Callable[[Milestone, Address, float], None],
+    ) -> None:
+        self.probes: dict[Address, SentinelProbe] = {}
+        self._pool = pool
+        self._anonymous_pool = anonymous_pool
+        self._on_change = on_change
+        self._on_event = on_event
+        self._on_milestone = on_milestone
+        self._answered = trio.Event()
+        self._subscribed: list[Address] = []
+
+    async def call(self, address: Address, *words: Word) -> Reply:
+        """Send a request to a sentinel. Raises ErrorReply, Unreachable."""
+        return await (await self._choose_pool(address)).call(address, *words)
+
+    async def _choose_pool(self, address: Address) -> NodePool:
+        """Return the pool whose credentials a sentinel accepts. Raises Unreachable."""
+        try:
+            await self._anonymous_pool.call(address, "PING")
+        except ErrorReply:
+            return self._pool
+        return self._anonymous_pool
+
+    def add(self, address: Address, name: str, nursery: trio.Nursery) -> None:
+        """Observe a sentinel. ``name`` is the name of a master that it monitors."""
+        if address in self.probes:
+            return
+        first, fallback = (
+            pool.open(address, pool.timeout) for pool in (self._anonymous_pool, self._pool)
+        )
+        probe = SentinelProbe(first, PROBE_INTERVAL_SECONDS, self._on_probe_change, fallback, name)
+        self.probes[address] = probe
+        nursery.start_soon(probe.run)
+        nursery.start_soon(self._listen, probe)
+
+    def _on_probe_change(self) -> None:
+        """Note that a sentinel has answered or failed."""
+        if any(probe.has_answered for probe in self.probes.values()):
+            self._answered.set()
+        self._on_change()
+
+    def discover(self, nursery: trio.Nursery) -> None:
+        """Add the peers that known sentinels report."""
+        for probe in list(self.probes.values()):
+            for peer in probe.peers:
+                self.add(peer, probe.name, nursery)
+
+    async def find(self, nodes: Callable[[], Iterable[Address]], nursery: trio.Nursery) -> None:
+        """Whenever no working sentinel is known, listen on the nodes for a hello message.
+
+        Never returns. ``nodes`` returns the addresses of the nodes that answer.
+        """
+        while True:
+            for address in [] if self._is_any_known() else nodes():
+                with contextlib.suppress(Unreachable):
+                    connection = self._pool.open(address, self._pool.timeout)
+                    self.add(*await find_sentinel(connection), nursery)
+                    break
+            await trio.sleep(
+                PROBE_INTERVAL_SECONDS if self._is_any_known() else RETRY_INTERVAL_SECONDS
+            )
+
+    def _is_any_known(self) -> bool:
+        return any(not probe.fault for probe in self.probes.values())
+
+    async def fetch_history(
+        self, names: Callable[[], Mapping[str, Address]]
+    ) -> list[FailoverEvent]:
+        """Wait for a sentinel, and return the last failover of each shard that it remembers."""
+        await self._answered.wait()
+        while True:
+            for address, probe in self.probes.items():
+                clusters = {master.cluster for master in probe.masters} - {""}
+                if probe.masters:
+                    with contextlib.suppress(Unreachable):
+                        pool = await self._choose_pool(address)
+                        async with pool.connected(address) as connection:
+                            return await fetch_past_failovers(connection, clusters, names())
+            await trio.sleep(RETRY_INTERVAL_SECONDS)
+
+    async def _listen(self, probe: SentinelProbe) -> None:
+        """Receive a sentinel's events. Only a failover's leader publishes most of its steps."""
+        address = probe.address
+
+        def read(message: Reply) -> None:
+            if address not in self._subscribed:
+                self._subscribed.append(address)
+            # All of them publish the events for the log, so one that works speaks for all.
+            speaker = min(self._subscribed, key=lambda each: bool(self.probes[each].fault))
+            if address == speaker and (event := read_event(message)):
+                self._on_event(event)
+            if found := read_milestone(message):
+                milestone, master = found
+                timeouts = (each.timeout for each in probe.masters if each.address == master)
+                self._on_milestone(milestone, master, next(timeouts, 0.0))
+                probe.poll_now()
+
+        while True:
+            with contextlib.suppress(Unreachable):
+                pool = await self._choose_pool(address)
+                await pool.open(address, pool.timeout).listen(("PSUBSCRIBE", "+*", "-*"), read)
+            if address in self._subscribed:
+                self._subscribed.remove(address)
+            await trio.sleep(RETRY_INTERVAL_SECONDS)
+
+
+class SentinelProbe(ServerProbe):
+    """Asks a sentinel for its masters, and for the other sentinels of one of them."""
+
+    def __init__(
+        self,
+        connection: AsyncConnection,
+        interval: float,
+        on_change: Callable[[], None],
+        fallback: AsyncConnection,
+        name: str,
+    ) -> None:
+        super().__init__(connection, interval, on_change, fallback)
+        self.masters: Sequence[MasterStatus] = ()
+        self.peers: Sequence[Address] = ()
+        self.name = name
+
+    def build_requests(self) -> Sequence[Request]:
+        return [("SENTINEL", "MASTERS"), ("SENTINEL", "SENTINELS", self.name)]
+
+    def accept(self, replies: Sequence[Reply]) -> bool:
+        before = self.masters, self.peers
+        masters, peers = replies
+        self.masters = read_masters(masters)
+        if isinstance(peers, list):
+            self.peers = read_peers(peers)
+        elif self.masters:
+            # The name may have been that of a master that is not monitored any more.
+            self.name = self.masters[0].name
+        return before != (self.masters, self.peers)
+
+
+async def fetch_past_failovers(
+    connection: AsyncConnection, clusters: Iterable[str], names: Mapping[str, Address]
+) -> list[FailoverEvent]:
+    """Return the last failover of each shard, if the sentinel has recorded one.
+
+    Redis sentinels record none. ``names`` maps node IDs to addresses. Raises Unreachable.
+    """
+    found: list[FailoverEvent] = []
+    now = dt.datetime.now().astimezone()
+    for reply in await connection.pipeline([("SENTINEL", "CLUSTER", name) for name in clusters]):
+        if isinstance(reply, ErrorReply):
+            continue
+        for shard in parse_pairs(reply)["shards"]:
+            last = parse_pairs(shard).get("last-failover")
+            if last:
+                fields = parse_pairs(last)
+                ids = fields["old-master-id"], fields["new-master-id"]
+                old, new = (str(names.get(node_id, node_id[:8])) for node_id in ids)
+                ago = dt.timedelta(milliseconds=int(fields["milliseconds-ago"]))
+                found.append(FailoverEvent(now - ago, old, new, Cause.UNKNOWN))
+    return found

@@ -1,0 +1,78 @@
+"""The processes of the running cluster, as a :class:`.owner.ProcessOwner`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+
+from sentrio.cluster.operator.deployment.local.control import ask, connect
+from sentrio.node.client.address import Address
+
+POLL_INTERVAL_SECONDS: Final = 0.2
+"""The interval between checks whether the cluster has been formed."""
+
+
+class SupervisedProcesses:
+    """The processes that a supervisor has started.
+
+    ``formed`` is set when the cluster has been formed. ``paused`` has the processes that the
+    supervisor has paused, and ``router`` the router's address, if there is one.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        self.formed = trio.Event()
+        self.paused: set[Address] = set()
+        self.router: Address | None = None
+        self._folder = folder
+        self._ends: dict[Address, str] = {}
+        self._changed = trio.Event()
+
+    def owns(self, address: Address) -> bool:
+        return address in self._ends
+
+    def describe_end(self, address: Address) -> str:
+        return self._ends.get(address, "")
+
+    async def kill(self, address: Address) -> None:
+        await ask(self._folder, "kill", str(address))
+
+    async def start(self, address: Address) -> None:
+        await ask(self._folder, "start", str(address))
+
+    def refresh(self) -> None:
+        """Trigger a refresh of the process list, since a process may have started or exited."""
+        self._changed.set()
+
+    def _accept(self, found: Mapping[str, Any]) -> None:
+        routers = [found["router"]] if found["router"] else []
+        processes = {
+            Address(process["host"], process["port"]): process
+            for process in (*found["nodes"], *found["sentinels"], *routers)
+        }
+        self._ends = {address: process["ended"] or "" for address, process in processes.items()}
+        self.paused = {address for address, process in processes.items() if process["is_paused"]}
+        self.router = next((Address(each["host"], each["port"]) for each in routers), None)
+
+    async def follow(self) -> None:
+        """Keep the state of the processes up to date until they are being stopped.
+
+        Raises ToolError if the supervisor ends.
+        """
+        control = connect(self._folder)
+        try:
+            while True:
+                self._changed = trio.Event()
+                found = await control.ask("processes")
+                self._accept(found)
+                if found["state"] == "stopping":
+                    return
+                if found["state"] == "starting":
+                    await trio.sleep(POLL_INTERVAL_SECONDS)
+                else:
+                    self.formed.set()
+                    await self._changed.wait()
+        finally:
+            await control.close()

@@ -1,0 +1,214 @@
+"""The state of all nodes and sentinels at one moment, as immutable data."""
+
+from __future__ import annotations
+
+import datetime as dt
+from collections.abc import Iterator
+from dataclasses import dataclass
+from enum import Enum, IntEnum
+from typing import Final, NamedTuple
+
+from sentrio.node.client.address import Address
+from sentrio.node.protocol.slots import SLOTS
+
+OK: Final = "ok"
+CONNECTING: Final = "connecting"
+"""The state of a server that has not answered yet."""
+LINK_DOWN: Final = "link down"
+"""The state of a replica that is not connected to its master."""
+
+
+class ServerRole(Enum):
+    """A server's role. A node that has never answered may have no known role."""
+
+    MASTER = "master"
+    REPLICA = "replica"
+    SENTINEL = "sentinel"
+    ROUTER = "router"
+    UNKNOWN = ""
+
+
+class Severity(IntEnum):
+    """The severity of a state."""
+
+    GOOD = 0
+    TRANSIENT = 1
+    """The state resolves without intervention, as after a restart."""
+    BAD = 2
+
+
+@dataclass(frozen=True, slots=True)
+class NodeStatus:
+    """The latest state and statistics of a node, a sentinel or a router.
+
+    ``master`` is the address of a replica's master or, for a failed master that was replaced, of
+    its successor. ``slots`` is a bitmap, as in `node/protocol/slots.py`. ``memory``,
+    ``memory_limit`` and the replication ``lag`` are in bytes. ``silent`` is how many seconds ago
+    the server stopped answering, or None. ``detail`` is shown after the state: its duration or
+    progress. ``guarantee`` is that of a master's shard, as in `deployment/guarantees.py`. A replica
+    has `asynchronous` if it takes no part, ``is_in_sync`` if it is in the in-sync set, and
+    ``is_eligible`` if it may be. ``hits`` and ``misses`` count key lookups since the node started,
+    and ``round_trip_ms`` is how long it took to answer the last poll.
+
+    The field names are the keys of `sentrio top --json`.
+    """
+
+    address: Address
+    role: ServerRole = ServerRole.UNKNOWN
+    master: Address | None = None
+    slots: int = 0
+    keys: int = 0
+    memory: int = 0
+    memory_limit: int = 0
+    ops: int = 0
+    clients: int = 0
+    lag: int | None = None
+    silent: int | None = None
+    monitored: int = 0
+    version: str = ""
+    state: str = OK
+    level: Severity = Severity.GOOD
+    detail: str = ""
+    ended: bool = False
+    guarantee: str = ""
+    is_in_sync: bool = False
+    is_eligible: bool = False
+    hits: int = 0
+    misses: int = 0
+    round_trip_ms: float = 0.0
+
+    @property
+    def is_reachable(self) -> bool:
+        """Whether the server answers, so that the statistics are current."""
+        return self.silent is None
+
+    @property
+    def is_node(self) -> bool:
+        """Whether the server stores data, unlike a sentinel or a router."""
+        return self.role not in (ServerRole.SENTINEL, ServerRole.ROUTER)
+
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether it is a working replica that has yet to join its in-sync set."""
+        is_well = self.role is ServerRole.REPLICA and self.level is Severity.GOOD
+        return is_well and self.is_eligible and not self.is_in_sync
+
+
+@dataclass(frozen=True, slots=True)
+class LogEvent:
+    """A timestamped line of the event log."""
+
+    at: dt.datetime
+    text: str
+    level: Severity = Severity.GOOD
+
+
+class Cause(Enum):
+    """Why a master was replaced."""
+
+    EXITED = "exited"
+    UNRESPONSIVE = "unresponsive"
+    REQUESTED = "requested"
+    """By the operator of this program."""
+    HANDOVER = "handover"
+    """At the request of another program, or because the master was shutting down."""
+    UNKNOWN = "unknown"
+    """It happened before the observer began."""
+
+    @property
+    def is_planned(self) -> bool:
+        """Whether the master is known to have given up its role while it was working."""
+        return self in (Cause.REQUESTED, Cause.HANDOVER)
+
+
+class Phase(NamedTuple):
+    """A part of a failover: `detection`, `election`, `promotion`, `first write`, or several."""
+
+    name: str
+    seconds: float
+
+
+@dataclass(frozen=True, slots=True)
+class FailoverEvent:
+    """A replica that has replaced its master. There are no ``phases`` if the start is unknown."""
+
+    at: dt.datetime
+    old: str
+    new: str
+    cause: Cause
+    phases: tuple[Phase, ...] = ()
+
+    @property
+    def seconds(self) -> float | None:
+        """The time from the failure or the request until the new master accepted writes."""
+        return sum(phase.seconds for phase in self.phases) if self.phases else None
+
+
+@dataclass(frozen=True, slots=True)
+class Survey:
+    """All nodes, sentinels and routers: each master is followed by its replicas.
+
+    ``failovers`` and ``events`` have the latest first. ``warnings`` say what weakens or stops
+    synchronous replication, each with its remedy.
+    """
+
+    nodes: tuple[NodeStatus, ...]
+    sentinels: tuple[NodeStatus, ...] = ()
+    failovers: tuple[FailoverEvent, ...] = ()
+    events: tuple[LogEvent, ...] = ()
+    is_cluster: bool = False
+    warnings: tuple[str, ...] = ()
+    routers: tuple[NodeStatus, ...] = ()
+
+    @property
+    def masters(self) -> list[NodeStatus]:
+        """The masters that answer or have slots."""
+        return [
+            n for n in self.nodes if n.role is ServerRole.MASTER and (n.is_reachable or n.slots)
+        ]
+
+    def replicas_of(self, address: Address) -> list[NodeStatus]:
+        """Return the replicas of a master."""
+        return [n for n in self.nodes if n.role is ServerRole.REPLICA and n.master == address]
+
+    def all(self) -> Iterator[NodeStatus]:
+        """Yield all nodes, then all sentinels, then all routers."""
+        yield from self.nodes
+        yield from self.sentinels
+        yield from self.routers
+
+    def find(self, address: Address) -> NodeStatus | None:
+        """Return the server at an address."""
+        return next((node for node in self.all() if node.address == address), None)
+
+    @property
+    def uncovered(self) -> int:
+        """How many slots have no master that answers."""
+        if not self.is_cluster:
+            return 0
+        covered = 0
+        for node in self.nodes:
+            if node.role is ServerRole.MASTER and node.is_reachable:
+                covered |= node.slots
+        return SLOTS - covered.bit_count()
+
+    @property
+    def is_down(self) -> bool:
+        """Whether some keys cannot be read or written."""
+        states = [node.level is Severity.BAD for node in self.masters]
+        return bool(self.uncovered) or not states or any(states)
+
+    @property
+    def verdict(self) -> tuple[str, Severity]:
+        """A summary of the overall state in a few words, and its severity."""
+        if uncovered := self.uncovered:
+            return f"{uncovered} slots without a master", Severity.BAD
+        if not any(node.is_reachable for node in self.masters):
+            return "no master answers", Severity.BAD
+        faulty = [node for node in self.all() if node.level is not Severity.GOOD]
+        if not faulty and self.warnings:
+            count = len(self.warnings)
+            return f"{count} warning{'' if count == 1 else 's'}", Severity.TRANSIENT
+        if not faulty:
+            return "all ok", Severity.GOOD
+        return f"{len(faulty)} not ok", max(node.level for node in faulty)

@@ -1,0 +1,364 @@
+"""`sentrio console`, as far as no browser is needed: keys, prompt, actions, logins and attacks."""
+
+from __future__ import annotations
+
+import html
+import re
+import ssl
+import subprocess
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import httpx
+import pytest
+import trustme
+
+from sentrio.cluster.machine.slots import key_slot
+from sentrio.testing import SENTRIO, Cluster, Sentinels, Server, wait_until
+from tests.conftest import require_newest, require_oracle, require_valkey
+from tests.consoles import Visitor, extract_text, running_console, running_up
+from tests.hosts import Network, find_obstacle
+
+PASSWORD = "correct horse"
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Cluster, str]]:
+    backups = str(tmp_path_factory.mktemp("backups"))
+    with (
+        Cluster(shards=2) as cluster,
+        running_console(cluster[0].endpoint, "--backup-dir", backups) as (url, _),
+    ):
+        yield cluster, url
+
+
+@pytest.fixture
+def cluster(shared: tuple[Cluster, str]) -> Cluster:
+    shared[0].wait_until_whole()
+    for master in shared[0].masters:
+        master.call("FLUSHALL")
+    return shared[0]
+
+
+@pytest.fixture
+def visitor(shared: tuple[Cluster, str], cluster: Cluster) -> Iterator[Visitor]:
+    with Visitor(shared[1]) as visitor:
+        for master in cluster.masters:
+            visitor.wait_for("/", f"{master.endpoint} master up")
+        yield visitor
+
+
+def find_link(response: httpx.Response, label: str) -> str:
+    found = re.search(rf'href="([^"]*)">(?:{label})<', response.text)
+    return html.unescape(found[1]) if found else ""
+
+
+def page_through(visitor: Visitor, url: str, pattern: str) -> list[str]:
+    """Return all matches on a page and on those that follow it."""
+    found = []
+    while url:
+        response = visitor.get(url)
+        found += re.findall(pattern, extract_text(response))
+        url = find_link(response, "Next page|Keep searching")
+    return found
+
+
+def test_a_search_covers_all_shards(cluster: Cluster, visitor: Visitor) -> None:
+    client = cluster.client()
+    client.mset_nonatomic({f"user:{n}": n for n in range(300)})
+    client.rpush("user:list", "x")
+    found = page_through(visitor, "/keys?pattern=user:*&type=string", r"user:\w+")
+    assert set(found) == {f"user:{n}" for n in range(300)}
+    assert "user:list list 1" in visitor.read("/keys", pattern="user:list")
+    assert "No keys found" in visitor.read("/keys", pattern="user:*", db=0, type="zset")
+    assert "DB index is out of range" in visitor.read("/keys", db=99)
+
+
+@pytest.mark.parametrize("engine", ["sentrio", "redis 7", "redis 8", "valkey"])
+def test_every_element_of_every_type_is_on_some_page(engine: str) -> None:
+    programs = {"redis 7": require_oracle, "redis 8": require_newest, "valkey": require_valkey}
+    with (
+        Server(engine=programs[engine]() if engine in programs else "") as server,
+        running_console(server[0].endpoint) as (url, _),
+        Visitor(url) as visitor,
+    ):
+        names = [f"e{n:04}{'.' * 70}" for n in range(300)]
+        client = server.client()
+        client.set("string", " ".join(name.ljust(127) for name in names))
+        client.rpush("list", *names)
+        client.sadd("set", *names)
+        client.hset("hash", mapping=dict.fromkeys(names, "v"))
+        client.zadd("zset", {name: n for n, name in enumerate(names)})
+        for name in names:
+            client.xadd("stream", {"field": name})
+        client.xgroup_create("stream", "packers", "0")
+        visitor.wait_for("/", "Healthy")
+        for kind in ("string", "list", "set", "hash", "zset", "stream"):
+            found = page_through(visitor, f"/keys/value?name={kind}", r"e\d{4}\.+")
+            assert sorted(found) == names, kind
+        assert "packers 0 0 0-0" in visitor.read("/keys/value", name="stream")
+        visitor.post("/keys/analysis", data={"task": "hot"})
+        if engine in ("redis 7", "valkey"):
+            visitor.wait_for("/keys/analysis", "do not track hot keys")
+            client.config_set("maxmemory-policy", "allkeys-lfu")
+            visitor.post("/keys/analysis", data={"task": "hot"})
+            visitor.wait_for("/keys/analysis", "LFU counter")
+        else:
+            wait_until(
+                lambda: (
+                    client.llen("list") and "Processor time list" in visitor.read("/keys/analysis")
+                ),
+                "the hot key",
+            )
+
+
+def test_huge_elements_are_not_read(cluster: Cluster, visitor: Visitor) -> None:
+    client, huge = cluster.client(), b"x" * (10 << 20)
+    client.hset("{a}hash", mapping={"huge": huge, "small": "visible"})
+    client.rpush("{a}list", huge)
+    client.set("{a}string", huge)
+    owner = cluster.master_of("{a}")
+    before = int(owner.info("stats")["total_net_output_bytes"])
+    page = visitor.read("/keys/value", name="{a}hash")
+    assert "small visible" in page
+    assert "huge 10,485,760 bytes, too large to show" in page
+    assert "the console does not" in visitor.read("/keys/value", name="{a}list")
+    assert "Next page" in visitor.read("/keys/value", name="{a}string")
+    assert int(owner.info("stats")["total_net_output_bytes"]) - before < 1 << 20
+    assert "too long" in visitor.run("GET {a}string", target=owner.endpoint)[0]
+
+
+def test_a_key_is_found_while_its_slot_moves(cluster: Cluster, visitor: Visitor) -> None:
+    source, slot = cluster.master_of("moving"), key_slot(b"moving")
+    (target,) = (master for master in cluster.masters if master is not source)
+    target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.id)
+    source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
+    try:
+        assert visitor.run("SET moving half-way", target=source.endpoint) == ["OK"]
+        assert "Value half-way" in visitor.read("/keys/value", name="moving")
+        assert "moving string 8" in visitor.read("/keys", pattern="mov*")
+    finally:
+        target.call("FLUSHALL")
+        for node in (source, target):
+            node.call("CLUSTER", "SETSLOT", slot, "STABLE")
+
+
+def test_memory_by_prefix_and_the_biggest_keys(cluster: Cluster, visitor: Visitor) -> None:
+    client = cluster.client()
+    client.mset_nonatomic({f"a*:{n}": n for n in range(700)} | {"ab:1": "x" * 500_000, "plain": 1})
+    visitor.post("/keys/analysis", data={"task": "memory"})
+    page = visitor.wait_for("/keys/analysis", "in 702 keys.")
+    assert re.search(r"ab:\* 1 \d+ KiB a\*:\* 700 .* Other keys 1 .* Key Memory ab:1 ", page)
+    link = find_link(visitor.get("/keys/analysis"), r"a\*:\*")
+    assert set(page_through(visitor, link, r"a.:(?=\d)")) == {"a*:"}
+
+
+def test_the_prompt_keeps_its_state_and_follows_redirects(
+    cluster: Cluster, visitor: Visitor
+) -> None:
+    (other,) = (master for master in cluster.masters if master is not cluster.master_of("k"))
+    lines = ["SELECT 2", 'SET k "a b"', "MULTI", "APPEND k c", "GET k", "EXEC", "SELECT 0", "GET k"]
+    outputs = visitor.run(*lines, target=other.endpoint)
+    assert outputs == ["OK", "OK", "OK", "QUEUED", "QUEUED", "1) 4\n2) a bc", "OK", "(nil)"]
+    for line in ('GET "k', "SUBSCRIBE news", "auth x", "CLIENT reply off"):
+        assert visitor.run(line)[0].startswith("(error)")
+    assert "no server at" in visitor.run("PING", target="127.0.0.1:1")[0]
+
+
+def test_a_transaction_does_not_continue_on_a_new_connection(
+    cluster: Cluster, visitor: Visitor
+) -> None:
+    owner = cluster.master_of("k")
+    client_id, _ = visitor.run("CLIENT ID", "MULTI", target=owner.endpoint)
+    owner.call("CLIENT", "KILL", "ID", client_id)
+    outputs = visitor.run("SET k 1", "SET k 2", "EXEC", "GET k")
+    assert [output.startswith("(error)") for output in outputs] == [True, True, True, False]
+    assert outputs[-1] == "(nil)"
+
+
+def test_a_failover_is_confirmed_once(cluster: Cluster, visitor: Visitor) -> None:
+    old, new = cluster.master_of("k"), cluster.replica_of("k")
+    visitor.wait_for("/", f"{new.endpoint} replica")
+    url = f"/confirm/failover?server={old.endpoint}"
+    question = f"Promote {new.endpoint} in place of {old.endpoint}?"
+    assert question in visitor.read(url)
+    assert old.is_master
+    visitor.post(url, data={"question": question})
+    visitor.wait_for("/actions", f"{new.endpoint} has replaced {old.endpoint}")
+    assert "Planned" in visitor.wait_for("/failovers", "Requested in this console")
+    visitor.wait_for("/", f"{old.endpoint} replica")
+    assert "nothing was done" in extract_text(visitor.post(url, data={"question": question}))
+    assert new.is_master
+
+
+def test_a_handover_before_an_exit_is_planned(cluster: Cluster, visitor: Visitor) -> None:
+    old, new = cluster.master_of("k"), cluster.replica_of("k")
+    visitor.wait_for("/", f"{new.endpoint} replica in sync")
+    old.call("CONFIG", "SET", "shutdown-on-sigterm", "failover")
+    old.terminate()
+    try:
+        page = visitor.wait_for("/failovers", f"Timeline {old.endpoint} → {new.endpoint}")
+        latest = re.findall(r"(Planned|Unplanned) .*? · (.*?)[,.]", page)[0]
+        assert latest == ("Planned", "The master handed over its role")
+    finally:
+        old.start()
+
+
+def test_rebalance_and_backup(cluster: Cluster, visitor: Visitor) -> None:
+    cluster.client().mset_nonatomic({f"k{n}": n for n in range(100)})
+    assert "already have equal shares" in visitor.confirm("/confirm/rebalance")
+    cluster.reshard(range(15384, 16384), to=cluster.masters[0])
+    assert "Move 1,000 slots" in visitor.read("/confirm/rebalance")
+    visitor.confirm("/confirm/rebalance")
+    visitor.wait_for("/actions", "Rebalancing done")
+    assert [master.myself().slots.bit_count() for master in cluster.masters] == [8192, 8192]
+    visitor.confirm("/confirm/backup")
+    folder = visitor.wait_for("/actions", "Backing up done").split("backup is in ")[1].split()[0]
+    subprocess.run([*SENTRIO, "cluster", "restore", "--verify", folder], check=True)
+
+
+def test_no_page_hangs_with_a_node(cluster: Cluster, visitor: Visitor) -> None:
+    replica, master = cluster.replica_of("k"), cluster.master_of("k")
+    master.call("SET", "k", "v")
+    with replica.paused(), master.paused():
+        # At first the console does not know yet, and then it does.
+        for _ in range(2):
+            assert re.search("no answer|not answer", visitor.read("/keys/value", name="k"))
+            assert "Some keys are missing" in visitor.read("/keys")
+            assert re.search("no answer|not answer", visitor.read(f"/servers/{master.endpoint}"))
+            visitor.wait_for("/", "8,192 slots have no master")
+
+
+def test_other_sites_get_nothing(cluster: Cluster, visitor: Visitor) -> None:
+    fields = {"name": "x", "line": "SET k forged", "target": cluster[0].endpoint}
+    port = visitor.base_url.port
+    for origin in ("http://shop.example", f"http://127.0.0.1:{port}0", "null", ""):
+        assert visitor.post("/prompt", data=fields, headers={"origin": origin}).status_code == 403
+    rebound = {"host": f"shop.example:{port}", "origin": f"http://shop.example:{port}"}
+    assert visitor.get("/", headers=rebound).status_code == 403
+    assert visitor.post("/prompt", data=fields, headers=rebound).status_code == 403
+    embedded = {"sec-fetch-site": "cross-site", "sec-fetch-dest": "script"}
+    assert visitor.get("/samples", headers=embedded).status_code == 403
+    assert cluster.master_of("k").call("GET", "k") is None
+    assert visitor.get("/", headers={"host": f"localhost:{port}"}).status_code == 200
+
+
+def test_read_only(cluster: Cluster) -> None:
+    master = cluster.master_of("k")
+    master.call("SET", "k", "v")
+    with running_console(master.endpoint, "--read-only") as (url, _), Visitor(url) as visitor:
+        assert "Actions" not in visitor.wait_for("/", "Healthy")
+        reads = visitor.run("GET k", "OBJECT ENCODING k", "ECHO x", target=master.endpoint)
+        assert reads == ["v", "embstr", "x"]
+        writes = ["DEL k", "GETEX k EX 1", "EVAL 'return 1' 0", "CONFIG GET requirepass"]
+        writes += ["CLUSTER FAILOVER", "CLIENT KILL TYPE normal", "PUBLISH a b", "FLUSHALL", "NOPE"]
+        assert set(visitor.run(*writes)) == {"(error) This console is read-only."}
+        for action in (f"failover?server={master.endpoint}", "rebalance", "backup"):
+            response = visitor.post(f"/confirm/{action}", data={"question": "?"})
+            assert "is read-only" in response.text
+        assert "is read-only" in visitor.post("/keys/analysis", data={"task": "hot"}).text
+
+
+def test_users_log_in_and_have_their_own_rights() -> None:
+    with (
+        Sentinels(password=PASSWORD) as group,
+        running_console(group.sentinels[0].endpoint, password=PASSWORD) as (url, _),
+        Visitor(url) as admin,
+        Visitor(url) as clerk,
+    ):
+        master = group.master
+        master.call("MSET", "shop:a", "price", "payroll", "salary")
+        for node in group.nodes:
+            rights = ("~shop:*", "+@read", "+info", "+@connection")
+            node.call("ACL", "SETUSER", "clerk", "on", ">pen", *rights)
+            node.call("ACL", "SETUSER", "blind", "on", ">pen", "~*", "+get")
+            node.call("ACL", "SETUSER", "anyone", "on", "nopass", "~*", "+@all")
+        for path in ("/", "/keys", "/status", "/prompt/commands", "/samples", "/events", "/x"):
+            assert master.endpoint not in clerk.read(path)
+            assert clerk.get(path).url.path in ("/login", "/x")
+        wait_until(lambda: "Log out" in admin.log_in("default", PASSWORD), "the first survey")
+        assert "is wrong" in clerk.log_in("clerk", "pencil")
+        assert "needs the right to run INFO" in clerk.log_in("blind", "pen")
+        assert "anyone could log in" in clerk.log_in("anyone", "x")
+        response = clerk.post(
+            "/login?next=//shop.example", data={"user": "clerk", "password": "pen"}
+        )
+        assert str(response.url) == url
+        assert "HttpOnly" in response.history[0].headers["set-cookie"]
+
+        assert "Value price" in clerk.read("/keys/value", name="shop:a")
+        assert "salary" not in clerk.read("/keys/value", name="payroll")
+        assert "NOPERM" in clerk.run("SET shop:a free", target=master.endpoint)[0]
+        settings = f"/servers/{master.endpoint}?tab=configuration"
+        assert "NOPERM" in clerk.read(settings)
+        assert "requirepass (hidden)" in admin.read(settings)
+        assert PASSWORD not in admin.read(settings)
+        admin.wait_for("/", f"{group.sentinels[2].endpoint} sentinel up")
+        clerk.confirm(f"/confirm/failover?server={master.endpoint}")
+        clerk.wait_for("/actions", "clerk needs the right to run FAILOVER")
+        admin.confirm(f"/confirm/failover?server={master.endpoint}")
+        admin.wait_for("/actions", f"has replaced {master.endpoint}")
+
+        for node in group.nodes:
+            node.call("ACL", "SETUSER", "clerk", "off")
+        clerk.wait_for("/", "Log in")
+        token = dict(admin.cookies)
+        admin.post("/logout")
+        admin.cookies.update(token)
+        assert admin.get("/").url.path == "/login"
+
+
+def test_a_cut_and_a_public_address(tmp_path: Path) -> None:
+    """Both need a network of their own."""
+    if obstacle := find_obstacle():
+        pytest.skip(obstacle)
+    with closing(Network(1)) as network, network.hosts[0].inside():
+        (host,) = network.hosts
+        with running_up(tmp_path, "--shards=1", host=host) as up, Visitor(up["console"]) as visitor:
+            master = next(node["address"] for node in up["nodes"] if node["role"] == "master")
+            with (
+                running_console(master, "--bind", host.ip, host=host) as (url, _),
+                Visitor(url) as outsider,
+            ):
+                assert outsider.get("/keys").url.path == "/login"
+                wait_until(lambda: "anyone could" in outsider.log_in("default", "x"), "a refusal")
+            visitor.wait_for("/", "Healthy")
+            visitor.confirm("/confirm/start-shop")
+            visitor.confirm(f"/confirm/cut-off?server={master}")
+            assert "cut off" in visitor.wait_for("/playground", "stopped responding")
+            visitor.confirm("/confirm/reconnect")
+            visitor.wait_for("/", "Healthy")
+            assert "Lost 0 Duplicated 0 Failed 0" in visitor.read("/playground")
+            visitor.confirm(f"/confirm/cut-off?server={master}")
+        assert b"DROP" not in subprocess.check_output(host.wrap(["iptables", "-w", "-S"]))
+
+
+def test_https(cluster: Cluster, tmp_path: Path) -> None:
+    authority, context = trustme.CA(), ssl.create_default_context()
+    authority.configure_trust(context)
+    authority.issue_cert("localhost").private_key_and_cert_chain_pem.write_to_path(tmp_path / "pem")
+    options = ["--https-cert", str(tmp_path / "pem"), "--https-key", str(tmp_path / "pem")]
+    with (
+        running_console(cluster[0].endpoint, *options) as (url, _),
+        Visitor(url.replace("127.0.0.1", "localhost"), verify=context) as visitor,
+    ):
+        visitor.wait_for("/", "Healthy")
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "text"),
+    [
+        ("127.0.0.1:1", 3, "127.0.0.1:1: Connection refused"),
+        ("{node} --port {port}", 4, "Choose another --port"),
+        ("{node} --bind localhost", 2, "not an IP address"),
+        ("--playground --bind 0.0.0.0", 2, "loopback only"),
+        ("{node} --https-cert /dev/null --https-key /dev/null", 4, "not a certificate"),
+    ],
+)
+def test_refusals(cluster: Cluster, words: str, code: int, text: str) -> None:
+    arguments = words.format(node=cluster[0].endpoint, port=cluster[0].port).split()
+    done = subprocess.run(
+        [*SENTRIO, "console", *arguments], capture_output=True, text=True, check=False
+    )
+    assert (done.returncode, text in done.stderr) == (code, True), done.stderr

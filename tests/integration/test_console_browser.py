@@ -1,0 +1,270 @@
+"""The console of `sentrio up` in a real browser, with Sentrio's nodes and with Redis 8.8."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import subprocess
+import tarfile
+from collections.abc import Iterator
+from typing import Any, Final
+
+import pytest
+import redis
+from playwright.sync_api import Browser, Page, expect
+
+from sentrio.testing import free_port_range, scale_timeout
+from tests.conftest import require_newest, require_program
+from tests.consoles import TIMEOUT_SECONDS, running_browser, running_up
+from tests.servers import node_command
+
+AXE: Final = "axe-core@4.14.1"
+# Harmless, but a browser would show that it has taken it for markup.
+HOSTILE: Final = "\"'><img id=injected src=/x><b id=injected>{{7*7}}</b>&amp;../?a=#\u202e".encode()
+FILL: Final = "for i = ARGV[1], ARGV[1] + 49999 do redis.call('ZADD', KEYS[1], i, 'm' .. i) end"
+PHONE: Final = {"width": 360, "height": 740}
+
+
+class Deployment:
+    """A running `sentrio up`, and a client of its router."""
+
+    def __init__(self, document: dict[str, Any], is_sentrio: bool) -> None:
+        self.url: str = document["console"]
+        self.node: str = document["nodes"][0]["address"]
+        self.is_sentrio = is_sentrio
+        self.client = redis.from_url(document["router"]["url"], protocol=2)
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    with running_browser(require_program("chromium")) as browser:
+        expect.set_options(timeout=1000 * scale_timeout(TIMEOUT_SECONDS))
+        yield browser
+
+
+@pytest.fixture(scope="module")
+def axe(tmp_path_factory: pytest.TempPathFactory) -> str:
+    """The script that checks accessibility."""
+    folder = tmp_path_factory.mktemp("axe")
+    subprocess.run([require_program("npm"), "pack", "--silent", AXE], cwd=folder, check=True)
+    with tarfile.open(next(folder.iterdir())) as package:
+        script = package.extractfile("package/axe.min.js")
+        assert script is not None
+        return script.read().decode()
+
+
+@pytest.fixture(scope="module", params=["ours", "redis"])
+def deployment(
+    request: pytest.FixtureRequest, browser: Browser, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Deployment]:
+    command = node_command() if request.param == "ours" else require_newest()
+    words = ["--node-command", shlex.join(command), "--port", str(free_port_range(6)), "--shards=2"]
+    with running_up(tmp_path_factory.mktemp("up") / "cluster", *words) as document:
+        yield Deployment(document, request.param == "ours")
+
+
+@pytest.fixture
+def page(browser: Browser, deployment: Deployment) -> Iterator[Page]:
+    """A tab on the overview of a healthy cluster. It must get no error, and ask no other server."""
+    faults: list[str] = []
+    with browser.new_context(base_url=deployment.url) as context:
+        context.set_default_timeout(1000 * scale_timeout(TIMEOUT_SECONDS))
+        page = context.new_page()
+        page.on("pageerror", lambda error: faults.append(str(error)))
+        page.on("console", lambda line: faults.extend(re.findall(".*Security Policy.*", line.text)))
+        page.on(
+            "request",
+            lambda each: faults.extend({each.url[: len(deployment.url)]} - {deployment.url}),
+        )
+        page.goto("/")
+        expect(page.locator("h1")).to_have_text("Healthy")
+        yield page
+    assert not faults
+
+
+def confirm(page: Page, label: str) -> None:
+    """Open the dialog of an action and agree, with the keyboard."""
+    page.get_by_role("link", name=label, exact=True).press("Enter")
+    expect(page.get_by_role("link", name="Cancel")).to_be_focused()
+    page.keyboard.press("Tab")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("dialog")).to_be_hidden()
+
+
+def find_master(page: Page) -> str:
+    """Return the address of the first shard's master, on the playground."""
+    return page.locator(".process .address").first.inner_text()
+
+
+def type_command(page: Page, line: str) -> None:
+    page.get_by_label("Command").fill(line)
+    page.keyboard.press("Enter")
+
+
+def test_a_failover_is_watched_live(page: Page, deployment: Deployment) -> None:
+    failovers = page.context.new_page()
+    failovers.goto("/failovers")
+    page.get_by_role("link", name="Playground").click()
+    confirm(page, "Start traffic")
+    expect(page.locator("#acknowledged")).to_have_text(re.compile(r"\d{3}"))
+    master = find_master(page)
+    confirm(page, f"Kill {master}")
+    last = failovers.locator(".timeline li").first
+    phases = r"Detection\s*\d.*Election\s*\d.*Promotion\s*\d.*First write\s*\d"
+    expect(last).to_have_text(
+        re.compile(rf"{master} →.*Unplanned.*process ended.*{phases}", re.DOTALL)
+    )
+    expect(failovers.locator("#health")).to_have_text("Degraded")
+    confirm(page, f"Start {master}")
+    expect(page.locator("#health")).to_have_text("Healthy")
+
+    master = find_master(page)
+    confirm(page, f"Pause {master}")
+    expect(last).to_have_text(re.compile(rf"{master} →.*Unplanned.*stopped responding", re.DOTALL))
+    confirm(page, f"Resume {master}")
+    expect(page.locator("#health")).to_have_text("Healthy")
+    master = find_master(page)
+    confirm(page, f"Restart {master}")
+    expect(page.locator(".job .heading")).to_have_text(f"Restarting {master} done")
+    expect(page.locator("#health")).to_have_text("Healthy")
+    if deployment.is_sentrio:
+        for name in ("lost", "duplicated", "failed"):
+            expect(page.locator(f"#{name}")).to_have_text("0")
+    # The counts are real: orders that are changed behind the shop's back are missed.
+    ledger = next(deployment.client.scan_iter("sample-orders:*"))
+    deployment.client.lset(ledger, 0, "2")
+    expect(page.locator("#duplicated")).to_have_text("1")
+    expect(page.locator("#lost")).not_to_have_text("0")
+    confirm(page, "Stop traffic")
+
+
+def test_a_shard_is_added_and_removed(page: Page) -> None:
+    page.goto("/playground")
+    for label, count in (("Add a shard", 3), ("Remove a shard", 2)):
+        confirm(page, label)
+        expect(page.locator(".job .heading")).to_have_text(f"Resizing to {count} shards done")
+        expect(page.get_by_role("heading", name=re.compile("^Shard"))).to_have_count(count)
+
+
+def test_every_page_is_accessible(page: Page, deployment: Deployment, axe: str) -> None:
+    """In both colour schemes, and on a phone, where nothing may stick out."""
+    deployment.client.hset("a-rather-long-name" * 5, "field", "value" * 100)
+    server = f"/servers/{deployment.node}"
+    ready = {
+        "/": "All nodes are on the host",
+        "/?map=load": "The heaviest",
+        "/failovers": "Timeline",
+        "/keys?pattern=a-*": "a-rather-long-name",
+        f"/keys/value?name={'a-rather-long-name' * 5}": "valuevalue",
+        "/keys/analysis": "Biggest keys",
+        server: "Last command",
+        f"{server}?tab=slow-log": "Slow log",
+        f"{server}?tab=configuration": "maxmemory-policy",
+        "/prompt": "Type a command",
+        "/actions": "Rebalance",
+        "/playground": "Processes",
+        "/confirm/backup": "Back up to",
+        "/nowhere": "no such page",
+    }
+    for path, text in ready.items():
+        page.goto(path)
+        expect(page.locator("main")).to_contain_text(text)
+        page.evaluate(axe)
+        for scheme, size in (("light", {"width": 1280, "height": 800}), ("dark", PHONE)):
+            page.emulate_media(color_scheme=scheme)  # type: ignore[arg-type]
+            page.set_viewport_size(size)  # type: ignore[arg-type]
+            violations = page.evaluate("axe.run()")["violations"]
+            found = {each["id"]: [node["html"] for node in each["nodes"]] for each in violations}
+            assert not found, (path, scheme)
+            assert page.evaluate("document.documentElement.scrollWidth") <= size["width"], path
+
+
+def test_charts_show_the_samples(page: Page) -> None:
+    expect(page.locator("[data-series=memory] .figure")).to_have_text(re.compile(r"\d [KM]iB$"))
+    expect(page.locator("[data-series=latency] .figure")).to_have_text(re.compile(r"\d ms$"))
+    expect(page.locator(".chart canvas")).to_have_count(5)
+
+
+def test_a_key_of_a_million_elements(page: Page, deployment: Deployment) -> None:
+    client = deployment.client
+    for first in range(0, 1_000_000, 50_000):
+        client.eval(FILL, 1, "ranking", first)
+    client.config_resetstat()
+    page.get_by_role("link", name="Keys").click()
+    page.get_by_label("Pattern").fill("rank*")
+    page.keyboard.press("Enter")
+    page.get_by_role("link", name="ranking").click()
+    expect(page.locator(".facts")).to_contain_text("1,000,000")
+    page.get_by_label("From rank").fill("999990")
+    page.keyboard.press("Enter")
+    expect(page.locator("tbody tr").last).to_have_text(re.compile(r"999,999\s*m999999\s*999999"))
+    costs = client.info("commandstats")
+    assert costs["cmdstat_zrange"]["calls"] == 2
+    assert client.info("stats")["total_net_output_bytes"] < 3_000_000  # the key has 20 MB
+    client.unlink("ranking")
+
+
+def test_a_hostile_key_is_only_text(page: Page, deployment: Deployment) -> None:
+    name = HOSTILE + b":\xff\r\n"
+    shown = HOSTILE.decode().replace("\u202e", r"\u202e")
+    deployment.client.hset(name, HOSTILE, HOSTILE)
+    page.goto("/keys?pattern=*injected*")
+    page.get_by_role("link", name="injected").click()
+    expect(page.locator("h1")).to_have_text(shown + r":\xff\r\n")
+    expect(page.locator("td")).to_have_text([shown, shown])
+    assert page.locator("#injected").count() == 0
+    page.goto("/keys/analysis")
+    deployment.client.hset(name, "padding", "x" * 200_000)
+    page.get_by_role("button", name="Measure memory").click()
+    for card in ("#prefixes", "#biggest"):
+        expect(page.locator(card)).to_contain_text(shown)
+    assert page.locator("#injected").count() == 0
+    page.goto("/prompt")
+    type_command(page, "KEYS *injected*")
+    expect(page.locator(".reply")).to_contain_text("<b id=injected>")
+    assert page.locator("#injected").count() == 0
+    deployment.client.delete(name)
+
+
+def test_the_prompt_completes_explains_and_remembers(page: Page) -> None:
+    page.get_by_role("link", name="Prompt").click()
+    line, hint = page.get_by_label("Command"), page.locator("#help")
+    line.fill("zrangebys")
+    expect(hint).to_contain_text("ZRANGEBYSCORE")
+    line.press("Tab")
+    expect(hint).to_contain_text("ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]")
+    line.press_sequentially("nothing 0 1 with")
+    line.press("Tab")
+    line.press("Enter")
+    expect(page.locator(".reply")).to_have_text("(empty array)")
+    type_command(page, "config set masterauth")
+    expect(page.locator(".reply.error")).to_be_visible()
+    page.reload()
+    line.press("ArrowUp")
+    expect(line).to_have_value("ZRANGEBYSCORE nothing 0 1 WITHSCORES")
+
+
+def test_ten_tabs_stay_live(page: Page) -> None:
+    """A browser opens only six connections to one server."""
+    tabs = [page.context.new_page() for _ in range(9)]
+    for tab in tabs:
+        tab.goto("/actions")
+    confirm(tabs[-1], "Back up")
+    for tab in tabs:
+        expect(tab.locator(".job .heading")).to_have_text("Backing up done")
+
+
+def test_another_site_can_neither_post_nor_frame(page: Page, deployment: Deployment) -> None:
+    fields = {"name": "x", "target": deployment.node, "line": "SET forged yes"}
+    inputs = "".join(f'<input name={name} value="{value}">' for name, value in fields.items())
+    body = f"""<iframe src="{deployment.url}actions"></iframe>
+        <form method=post action="{deployment.url}prompt">{inputs}<button>Win</button></form>"""
+    other = page.context.new_page()
+    other.route(
+        "http://127.0.0.1:1999/", lambda route: route.fulfill(body=body, content_type="text/html")
+    )
+    other.goto("http://127.0.0.1:1999/")
+    assert "Rebalance" not in other.frames[1].content()
+    other.get_by_role("button").click()
+    expect(other.locator("body")).to_contain_text("did not come from a page of the console")
+    assert deployment.client.get("forged") is None
