@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.services.pubsub import HELLO_CHANNEL
 from sentrio.node.system.files import explain
 
 if TYPE_CHECKING:
@@ -17,7 +18,6 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
     from sentrio.node.services.pubsub import PubSub
 
-HELLO_CHANNEL: Final = b"__sentinel__:hello"
 GRACE_NS: Final = 10_000_000_000
 """How long a server still counts as monitored after its start, and after the last sentinel left."""
 

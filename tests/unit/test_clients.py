@@ -11,7 +11,14 @@ from sentrio.node.engine.session import GATE_NO_TOUCH
 from sentrio.node.protocol.words import quote
 from sentrio.node.server.connection import Connection
 from sentrio.node.services.clients.commands import HELP
-from sentrio.node.services.clients.pause import Pause
+from sentrio.node.services.clients.pause import (
+    BY_CLIENT,
+    BY_FAILOVER,
+    FOREVER,
+    PAUSE_ALL,
+    PAUSE_WRITE,
+    Pause,
+)
 from tests.inprocess import LocalClient, LocalServer
 from tests.wire import (
     NULL_ARRAY,
@@ -508,6 +515,25 @@ def test_scripts_that_declare_no_writes_are_not_paused(server: LocalServer) -> N
         other = server.connect()
         other.send("EVAL", text, 0)
         assert other.session.blocked is not None
+
+
+@pytest.mark.parametrize(
+    ("purpose", "mode", "channel", "is_held"),
+    [
+        (BY_CLIENT, PAUSE_WRITE, "__sentinel__:hello", False),
+        (BY_CLIENT, PAUSE_WRITE, "news", True),
+        (BY_CLIENT, PAUSE_ALL, "__sentinel__:hello", True),
+        (BY_FAILOVER, PAUSE_WRITE, "__sentinel__:hello", True),
+    ],
+)
+def test_sentinels_are_answered_while_writes_are_paused(
+    server: LocalServer, purpose: int, mode: int, channel: str, is_held: bool
+) -> None:
+    """A sentinel's PING waits behind its hello, so it would replace a master that held both."""
+    sentinel = server.connect()
+    pause_of(server).begin(mode, FOREVER, purpose)
+    sentinel.send("PUBLISH", channel, "hello")
+    assert (sentinel.session.blocked is not None) == is_held
 
 
 def test_a_transaction_may_pause(server: LocalServer) -> None:

@@ -6,7 +6,8 @@ During a pause the data does not change: no key expires or is evicted.
 
 CLIENT PAUSE starts a pause. The server itself pauses writes during a failover, and at shutdown
 until its replicas have caught up. Each purpose has its own pause, and the strictest applies.
-Behaviour follows ``pauseActions`` in Redis's networking.c.
+Behaviour follows ``pauseActions`` in Redis's networking.c, except that CLIENT PAUSE WRITE lets the
+sentinels' hellos through.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from sentrio.node.keyspace.database import CLIENTS_PAUSED
 from sentrio.node.protocol.number import MAX_INTEGER, parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
 from sentrio.node.services.clients.commands import ADMIN_FLAGS
+from sentrio.node.services.pubsub import HELLO_CHANNEL
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -132,6 +134,10 @@ class Pause(Component):
         return NO_REPLY
 
     def _may_write(self, session: Session, command: Command, argv: list[bytes]) -> bool:
+        if command.name == b"publish" and argv[1] == HELLO_CHANNEL:
+            # A sentinel's PING would wait behind its hello, and the failover that follows would end
+            # the pause. The server's own pauses hold it, as they need a constant offset.
+            return self.holds(BY_FAILOVER) or self.holds(BY_SHUTDOWN)
         flags = self.engine.table.find_flags(command, argv)
         if command.name == b"exec" and session.transaction is not None:
             for queued in session.transaction.queue:
