@@ -33,8 +33,9 @@ FIRST: Final = 1  # the first argument is the only key
 SPECIFIED: Final = 2  # by the command's key specifications
 CHANNELS: Final = 3  # shard channels, which are in slots like keys
 TRANSACTION: Final = 4  # EXEC: the keys of all queued commands
-EACH: Final = 5  # all arguments are keys
-PAIRS: Final = 6  # keys and values alternate
+COUNTED: Final = 5  # the second argument is the number of keys, which follow it, as in EVAL
+EACH: Final = 6  # all arguments are keys
+PAIRS: Final = 7  # keys and values alternate
 
 CROSS_SLOT: Final = Error(b"CROSSSLOT Keys in request don't hash to the same slot")
 TRY_AGAIN: Final = Error(b"TRYAGAIN Multiple keys request during rehashing of slot")
@@ -129,6 +130,8 @@ class Redirector:
             return key_slot(argv[1])
         if kind >= EACH:
             return _common_slot(argv, 1, kind - EACH + 1)
+        if kind == COUNTED and len(argv) > 3 and argv[2] == b"1":
+            return key_slot(argv[3])
         keys = self._keys_of(command, argv)
         return _common_slot(keys, 0, 1) if keys else -1
 
@@ -405,6 +408,9 @@ def find_kind(command: Command) -> int:
     keys = [keys for keys in spec.keys if keys.is_key]
     if spec.key_finder is None and not keys:
         return NO_KEYS
+    if len(keys) == 1 and spec.key_finder is None and keys[0].keyword is None:
+        if (keys[0].index, keys[0].keynum, keys[0].first) == (2, 0, 1):
+            return COUNTED
     if len(keys) == 1 and not command.flags & MOVABLEKEYS:
         only = keys[0]
         # With variable flags the key finder only determines the flags, not the position.

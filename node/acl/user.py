@@ -277,7 +277,7 @@ class User:
             return access + only.step * _EACH
         return _FULL_CHECK
 
-    def _check_all(self, command: Command, argv: Sequence[bytes], database: int) -> Denial | None:
+    def _check_all(self, command: Command, argv: list[bytes], database: int) -> Denial | None:
         """Try each selector. Return the denial of the highest kind, then of the last position."""
         worst: Denial | None = None
         keys: list[tuple[int, int]] | None = None
@@ -303,7 +303,7 @@ class User:
                 worst = denial
         return worst
 
-    def allows_all_keys(self, command: Command, argv: Sequence[bytes]) -> bool:
+    def allows_all_keys(self, command: Command, argv: list[bytes]) -> bool:
         """Return whether the user may execute this request and read any key (SORT … BY, GET)."""
         if self.unlimited:
             return True
@@ -389,7 +389,7 @@ def find_access(flags: tuple[str, ...]) -> int:
     return access
 
 
-def find_keys(command: Command, argv: Sequence[bytes]) -> list[tuple[int, int]]:
+def find_keys(command: Command, argv: list[bytes]) -> list[tuple[int, int]]:
     """Return the position and the access mask of each key in a request.
 
     These are the keys that route the request in a cluster. A malformed request yields none, since
@@ -412,7 +412,7 @@ def _begins_request(keys: KeySpec, has_finder: bool) -> bool:
 
 
 def _check_databases(
-    databases: Sequence[int], command: Command, argv: Sequence[bytes], current: int
+    databases: Sequence[int], command: Command, argv: list[bytes], current: int
 ) -> Denial | None:
     """Check the databases that a request names, and the selected one if it is used."""
     name = command.name
@@ -435,7 +435,7 @@ def _check_databases(
     return None
 
 
-def _check_channels(selector: Selector, command: Command, argv: Sequence[bytes]) -> Denial | None:
+def _check_channels(selector: Selector, command: Command, argv: list[bytes]) -> Denial | None:
     layout = _CHANNELS.get(command.name)
     if layout is None:
         return None

@@ -173,7 +173,7 @@ class KeySpec:
         self.first = first
         self.unknown = unknown
 
-    def positions(self, argv: Sequence[bytes]) -> list[int]:
+    def positions(self, argv: list[bytes]) -> list[int]:
         """Return the indices in ``argv`` of the keys that this specification finds.
 
         Raises ValueError if the key count is not a positive integer, or a key is beyond the end.
@@ -219,7 +219,7 @@ class KeySpec:
             raise ValueError("key beyond the arguments")
         return found
 
-    def _find_keyword(self, argv: Sequence[bytes]) -> int:
+    def _find_keyword(self, argv: list[bytes]) -> int:
         argc = len(argv)
         keyword = self.keyword
         assert keyword is not None
@@ -443,14 +443,14 @@ class Command:
         arity = self.arity
         return argc == arity if arity >= 0 else argc >= -arity
 
-    def key_positions(self, argv: Sequence[bytes]) -> list[int]:
+    def key_positions(self, argv: list[bytes]) -> list[int]:
         """Return the indices of all keys in ``argv``. Raises ValueError for invalid arguments."""
         spec = self.spec
         if spec.key_finder is None and len(spec.keys) == 1:
             return self._find_positions(spec.keys[0], argv)
         return [index for index, _ in self.keys_with_flags(argv)]
 
-    def keys_with_flags(self, argv: Sequence[bytes]) -> list[tuple[int, tuple[str, ...]]]:
+    def keys_with_flags(self, argv: list[bytes]) -> list[tuple[int, tuple[str, ...]]]:
         """Return (index, flags) of all keys in ``argv``. Raises ValueError if it is malformed."""
         spec = self.spec
         if spec.key_finder is not None:
@@ -459,7 +459,7 @@ class Command:
             (index, keys.flags) for keys in spec.keys for index in self._find_positions(keys, argv)
         ]
 
-    def _find_positions(self, keys: KeySpec, argv: Sequence[bytes]) -> list[int]:
+    def _find_positions(self, keys: KeySpec, argv: list[bytes]) -> list[int]:
         if not keys.is_key:
             return []
         try:

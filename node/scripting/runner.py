@@ -141,7 +141,7 @@ class ScriptRun:
         "used_before",
         "logged",
         "targets",
-        "slot",
+        "first_key",
         "stop",
     )
 
@@ -159,7 +159,7 @@ class ScriptRun:
         self.used_before = -1  # the bytes of all data before it added any; -1: not measured yet
         self.logged = 0  # the bytes of its requests that wait for the command log or its client
         self.targets = TO_ALL  # what its changes are logged for
-        self.slot = -1  # the cluster's slot that it has accessed first
+        self.first_key: bytes | None = None  # declared or accessed; it determines the slot
         self.stop = b""  # the error that ends it
 
 
@@ -234,8 +234,8 @@ class Runner:
         opens_unit = not engine.propagation.in_unit
         if opens_unit:
             engine.propagation.begin_unit()
-        if keys and engine.cluster is not None and script.flags is not None:
-            run.slot = engine.cluster.find_slot(keys[0])
+        if keys:
+            run.first_key = keys[0]
         try:
             result = machine.run(script.number, keys, arguments, script.is_function)
         finally:
@@ -439,10 +439,11 @@ class Runner:
             return NOT_LOCAL + _suggest_hash_tag(argv) if is_routed else NOT_LOCAL
         if run.script.flags is not None and not run.script.flags & ALLOW_CROSS_SLOT:
             for position in command.key_positions(argv):
-                slot = cluster.find_slot(argv[position])
-                if run.slot not in (-1, slot):
+                key, first_key = argv[position], run.first_key
+                if first_key is None:
+                    run.first_key = key
+                elif key != first_key and cluster.find_slot(key) != cluster.find_slot(first_key):
                     return CROSS_SLOT
-                run.slot = slot
         return None
 
     def _exceeds_growth_limit(self, run: ScriptRun, command: Command, argv: list[bytes]) -> bool:

@@ -236,6 +236,31 @@ ranking_members(SortedList *self, PyObject *const *args, Py_ssize_t nargs)
     return ranking_to_list(self, start, stop, ranking_member_of);
 }
 
+/* Return the members with the ranks in a list. */
+static PyObject *
+ranking_members_at(SortedList *self, PyObject *ranks)
+{
+    if (!PyList_Check(ranks))
+        return PyErr_Format(PyExc_TypeError, "expected a list of ranks");
+    PyObject *list = PyList_New(PyList_GET_SIZE(ranks));
+    /* The first pass only prefetches, so that the cache misses overlap. */
+    for (int pass = 0; list != NULL && pass < 2; pass++)
+        for (Py_ssize_t at = 0, rank; at < PyList_GET_SIZE(list); at++) {
+            PyObject *item = PyList_GET_ITEM(ranks, at);
+            if (!PyLong_CheckExact(item) || !py_read_ssize(item, &rank) || rank < 0
+                || rank >= (Py_ssize_t)self->count) {
+                Py_DECREF(list);
+                return PyErr_Format(PyExc_IndexError, "no member has the rank %R", item);
+            }
+            const SortedListEntry *entry = sorted_list_iterate(self, rank).entry;
+            if (pass == 0)
+                PREFETCH(entry->member);
+            else if (!py_list_fill(&list, at, ranking_member_of(entry)))
+                return NULL;
+        }
+    return list;
+}
+
 static PyObject *
 ranking_entries(SortedList *self, PyObject *const *args, Py_ssize_t nargs)
 {
@@ -306,6 +331,7 @@ static PyMethodDef ranking_methods[] = {
     PY_METHOD("first_score", ranking_first_score, METH_NOARGS),
     PY_METHOD("last_score", ranking_last_score, METH_NOARGS),
     PY_METHOD("members", ranking_members, METH_FASTCALL),
+    PY_METHOD("members_at", ranking_members_at, METH_O),
     PY_METHOD("entries", ranking_entries, METH_FASTCALL),
     PY_METHOD("packed_scores", ranking_packed_scores, METH_FASTCALL),
     PY_METHOD("__sizeof__", ranking_sizeof, METH_NOARGS),

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import math
-from operator import itemgetter
 from typing import Final
 
 from librt.strings import read_f64_le
-from mypy_extensions import mypyc_attr
+from librt.vecs import append, vec
+from mypy_extensions import i64, mypyc_attr
 
 from sentrio.node.engine.arguments import SYNTAX_ERROR, double, find_typed, integer
 from sentrio.node.engine.command import Group, KeySpec, key
@@ -25,6 +25,7 @@ from sentrio.node.types.zset.geohash import (
     is_valid_position,
     to_geohash_string,
 )
+from sentrio.node.types.zset.large_scores import LargeScores
 from sentrio.node.types.zset.value import SortedSet
 
 GROUP: Final = Group("geo")
@@ -41,9 +42,8 @@ FOR_STORE: Final = 1  # GEOSEARCHSTORE
 BY_RADIUS: Final = 2  # GEORADIUS and GEORADIUSBYMEMBER
 READ_ONLY: Final = 4  # their _RO variants
 
-GeoMatch = tuple[bytes, float, float]  # member, score, distance in meters
-RankedMatch = tuple[int, float, float]  # the same with the member's rank
-_get_distance: Final = itemgetter(2)
+# Up to this many matches, an insertion sort is faster than a call of `list.sort`.
+MAX_INSERTION_SORT: Final = 64
 
 
 def _unit(word: bytes) -> float:
@@ -174,6 +174,45 @@ def geodist(ctx: Session, argv: list[bytes]) -> Reply:
 
 
 @mypyc_attr(acyclic=True, free_list_len=1)
+class Matches:
+    """The rank, the score and the distance in meters of each member that a search has found."""
+
+    __slots__ = ("ranks", "scores", "distances")
+
+    def __init__(self) -> None:
+        self.ranks: vec[i64] = vec[i64]()
+        self.scores: vec[float] = vec[float]()
+        self.distances: vec[float] = vec[float]()
+
+    def add(self, rank: i64, score: float, distance: float) -> None:
+        self.ranks = append(self.ranks, rank)
+        self.scores = append(self.scores, score)
+        self.distances = append(self.distances, distance)
+
+    def select(self, order: int, limit: int) -> vec[i64]:
+        """Return the indices of the first ``limit`` matches (0: all).
+
+        ``order`` is 1 for the nearest first, -1 for the farthest first, or 0. Matches at equal
+        distances keep the order in which they were found.
+        """
+        distances = self.distances
+        count: i64 = len(distances)
+        sign = float(order)
+        if order and count > MAX_INSERTION_SORT:
+            keys = [sign * distance for distance in distances]
+            indices = vec[i64](sorted(range(count), key=keys.__getitem__))
+        else:
+            indices = vec[i64]([0] * count)
+            for index in range(count):
+                at = index
+                while at and sign * distances[indices[at - 1]] > sign * distances[index]:
+                    indices[at] = indices[at - 1]
+                    at -= 1
+                indices[at] = index
+        return indices[:limit] if 0 < limit < count else indices
+
+
+@mypyc_attr(acyclic=True, free_list_len=1)
 class GeoSearch:
     """A parsed GEOSEARCH or GEORADIUS query."""
 
@@ -181,6 +220,7 @@ class GeoSearch:
         "zset",
         "shape",
         "ranks",
+        "matches",
         "unit",
         "order",
         "count",
@@ -198,8 +238,9 @@ class GeoSearch:
         If the key does not exist, ``shape`` remains None when it depends on a member.
         """
         self.shape: Shape | None = None
+        self.matches = Matches()
         self.unit = 1.0
-        self.order = 0  # 1: nearest first, -1: farthest first
+        self.order = 0  # 0: as found, 1: nearest first, -1: farthest first
         self.count = 0
         self.any = False
         self.with_distance = self.with_hash = self.with_coordinates = False
@@ -313,52 +354,61 @@ class GeoSearch:
             count += self.ranks[at + 1] - self.ranks[at]
         offload(ctx, count * LOOKUP_NS)
 
-    def find(self) -> list[GeoMatch]:
-        """Return the members in the area."""
+    def find(self) -> tuple[list[bytes], vec[i64]]:
+        """Search. Return the members to report, and the index of each in ``matches``."""
         if self.zset is None or self.shape is None:
-            return []
-        found = self._collect(self.zset, self.shape)
+            return [], vec[i64]()
+        self._collect(self.zset, self.shape)
         # Without ANY, COUNT selects the nearest ones.
         order = self.order or (1 if self.count and not self.any else 0)
-        if order:
-            found.sort(key=_get_distance, reverse=order < 0)
+        indices = self.matches.select(order, self.count)
+        ranks: list[int] = [self.matches.ranks[index] for index in indices]
         scores = self.zset.scores
-        return [  # Members are read last, since each costs a cache miss.
-            (scores.members(rank, rank + 1)[0], score, distance)
-            for rank, score, distance in (found[: self.count] if self.count else found)
-        ]
+        # Members are read last, since each costs a cache miss.
+        if isinstance(scores, LargeScores):
+            return scores.ranking.members_at(ranks), indices
+        return [scores.members(rank, rank + 1)[0] for rank in ranks], indices
 
-    def _collect(self, zset: SortedSet, shape: Shape) -> list[RankedMatch]:
-        """Return the ranks in the area, in the order in which Redis finds them."""
-        found: list[RankedMatch] = []
+    def _collect(self, zset: SortedSet, shape: Shape) -> None:
+        """Add the members in the area to ``matches``, in the order in which Redis finds them."""
+        matches = self.matches
         for box in range(0, len(self.ranks), 2):
-            start, stop = self.ranks[box], self.ranks[box + 1]
+            start: i64 = self.ranks[box]
+            stop: i64 = self.ranks[box + 1]
             scores = zset.scores.packed_scores(start, stop)
             for at in range(stop - start):
                 score = read_f64_le(scores, 8 * at)
-                longitude, latitude = decode(score)
-                distance = shape.distance_if_inside(longitude, latitude)
+                distance = shape.distance_if_inside(score)
                 if distance >= 0.0:
-                    found.append((start + at, score, distance))
-                    if self.any and len(found) == self.count:
-                        return found
-        return found
+                    matches.add(start + at, score, distance)
+                    if self.any and len(matches.ranks) == self.count:
+                        return
 
     def describe(self, ctx: Session) -> Reply:
         """Search, and return the reply."""
+        members, indices = self.find()
         if not (self.with_distance or self.with_hash or self.with_coordinates):
-            return [member for member, _, _ in self.find()]
-        replies: list[Reply] = []
-        for member, score, distance in self.find():
-            reply: list[Reply] = [member]
-            if self.with_distance:
-                reply.append(format_four_decimals(distance / self.unit))
-            if self.with_hash:
-                reply.append(int(score))
-            if self.with_coordinates:
-                reply.append(_coordinates(ctx, score))
-            replies.append(reply)
-        return replies
+            return members
+        return [self._describe_match(ctx, members[at], indices[at]) for at in range(len(members))]
+
+    def _describe_match(self, ctx: Session, member: bytes, index: i64) -> Reply:
+        reply: list[Reply]
+        if self.with_distance:
+            reply = [member, format_four_decimals(self.matches.distances[index] / self.unit)]
+        else:
+            reply = [member]
+        if self.with_hash:
+            reply.append(int(self.matches.scores[index]))
+        if self.with_coordinates:
+            reply.append(_coordinates(ctx, self.matches.scores[index]))
+        return reply
+
+    def list_scores(self) -> dict[bytes, float]:
+        """Search, and return the members with the scores to store."""
+        members, indices = self.find()
+        values = self.matches.distances if self.stores_distance else self.matches.scores
+        unit = self.unit if self.stores_distance else 1.0
+        return {members[at]: values[indices[at]] / unit for at in range(len(members))}
 
 
 def _find_member(zset: SortedSet | None, member: bytes) -> tuple[float, float] | None:
@@ -398,12 +448,8 @@ def _search(ctx: Session, argv: list[bytes], first: int, kind: int) -> Reply:
     if target is None:
         search.offload_if_slow(ctx)
         return search.describe(ctx)
-    scores = {
-        member: distance / search.unit if search.stores_distance else score
-        for member, score, distance in search.find()
-    }
     event = b"geosearchstore" if kind == FOR_STORE else b"georadiusstore"
-    return store_scores(ctx, target, scores, event)
+    return store_scores(ctx, target, search.list_scores(), event)
 
 
 _COST: Final = (

@@ -125,10 +125,15 @@ def _read_bits(score: float) -> i64:
 def decode(score: float) -> tuple[float, float]:
     """Return the longitude and latitude of a score: the center of its box."""
     bits = _read_bits(score)
-    return (
-        _cell_center(float(_gather(bits >> 1)), MAX_LONGITUDE),
-        _cell_center(float(_gather(bits)), MAX_LATITUDE),
-    )
+    return _decode_longitude(bits), _decode_latitude(bits)
+
+
+def _decode_longitude(bits: i64) -> float:
+    return _cell_center(float(_gather(bits >> 1)), MAX_LONGITUDE)
+
+
+def _decode_latitude(bits: i64) -> float:
+    return _cell_center(float(_gather(bits)), MAX_LATITUDE)
 
 
 def _cell_center(cell: float, limit: float) -> float:
@@ -207,10 +212,13 @@ class Shape:
                 sine = min(math.sin(angle) / math.cos(latitude * _RADIAN), 1.0)
                 self._max_eastward = _asin(sine) / _RADIAN * 1.000001
 
-    def distance_if_inside(self, longitude: float, latitude: float) -> float:
-        """Return the distance of a position from the center, or -1 if it is outside the shape."""
+    def distance_if_inside(self, score: float) -> float:
+        """Return the distance of a geohash from the center, or -1 if it is outside the shape."""
+        bits = _read_bits(score)
+        latitude = _decode_latitude(bits)
         if abs(latitude - self.latitude) > self._max_northward:
             return -1.0
+        longitude = _decode_longitude(bits)
         if self._max_eastward < abs(longitude - self.longitude) < 360.0 - self._max_eastward:
             return -1.0
         if self.polygon is not None:

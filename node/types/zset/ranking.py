@@ -162,6 +162,12 @@ class PlainRanking:
         """Return the members in a range of ranks."""
         return [member for _, member in self.entries(start, stop)]
 
+    def members_at(self, ranks: list[int], /) -> list[bytes]:
+        """Return the members with these ranks. Raises IndexError if there is none."""
+        if any(rank < 0 for rank in ranks):
+            raise IndexError("a rank is negative")
+        return [self._entries[rank][1] for rank in ranks]
+
     def packed_scores(self, start: int, stop: int, /) -> bytes:
         """Return the scores in a range of ranks, as little-endian doubles."""
         return b"".join([struct.pack("<d", score) for score, _ in self.entries(start, stop)])

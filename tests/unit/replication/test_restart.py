@@ -9,7 +9,7 @@ import pytest
 from sentrio.node.replication import restart
 from sentrio.node.replication.claim import BEHIND, FOREIGN, Claim, parse_claim
 from sentrio.node.replication.history import Position
-from sentrio.node.replication.supervision import HELLO_CHANNEL
+from sentrio.node.services.pubsub import HELLO_CHANNEL
 from tests.faulty import FaultyFiles
 from tests.inprocess import LocalServer
 from tests.unit.replication.pairs import Pair, wait_until, write

@@ -36,5 +36,5 @@ def test_near_places(radius: float, latitude: float) -> None:
     exact = [each for each in distances if 0.0 < each <= radius][:8]
     for limit in [radius, *exact, *[math.nextafter(each, 0.0) for each in exact]]:
         shape = Shape(179.9, latitude, limit)
-        found = [shape.distance_if_inside(*place) for place in places]
+        found = [shape.distance_if_inside(float(score)) for score in scores]
         assert found == [each if each <= limit else -1.0 for each in distances]

@@ -47,7 +47,12 @@ def check(ranking: Ranking, entries: list[Entry], draw: Random) -> None:
         assert ranking.members(start, stop) == [member for _, member in entries[start:stop]]
         keys = array("d", ranking.packed_scores(start, stop)).tolist()
         assert keys == [score for score, _ in entries[start:stop]]
+    for rank in (-1, count):
+        with pytest.raises(IndexError):
+            ranking.members_at([rank])
     if entries:
+        ranks = draw.choices(range(count), k=20)
+        assert ranking.members_at(ranks) == [entries[rank][1] for rank in ranks]
         assert (ranking.first_score(), ranking.last_score()) == (entries[0][0], entries[-1][0])
 
 
