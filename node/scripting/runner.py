@@ -394,8 +394,8 @@ class Runner:
 
     def _is_stale(self, argv: list[bytes]) -> bool:
         """Return whether this is a stale replica, which runs only commands flagged STALE."""
-        guards = self.engine.guards.ask
-        return guards(STAGE_REPLICA, STAGE_REPLICA, self.client, _PLAIN, argv) is not None
+        guards = self.engine.guards
+        return guards.ask(STAGE_REPLICA, STAGE_REPLICA, self.client, _PLAIN, argv) is not None
 
     def _reject(self, command: Command | None, text: bytes) -> Value:
         if command is not None:
