@@ -62,6 +62,16 @@ memory=$(awk '$1 == "MemTotal:" { print int($2 / 1024) }' /proc/meminfo)
     fail "The limits are for @memory MB of memory, but this host has $memory." \
         "Run sentrio deploy again with --overwrite and a lower --memory."
 """
+CHECK_MAXMEMORY: Final = r"""
+# The limits of the processes are replaced, but the config files are not.
+for path in @configs; do
+    [ -e "$path" ] || continue
+    size=$(awk '$1 == "maxmemory" { size = toupper($2) } END { print size ? size : 0 }' "$path")
+    [ "$(numfmt --from=iec "${size%B}")" -lt @node_memory ] ||
+        fail "The maxmemory in $path exceeds the node's new memory limit. Nothing was changed." \
+            "First run CONFIG SET maxmemory @maxmemory and CONFIG REWRITE on all nodes."
+done
+"""
 SYSTEMD_PROGRAM: Final = r"""
 # Each installation has a folder of its own, so that running servers never see their code change.
 if [ -n "$source" ]; then
@@ -125,6 +135,7 @@ def format_installer(plan: DeploymentPlan, host: Host, services: Sequence[Servic
     """Return the script."""
     parts = [
         BEGINNING,
+        CHECK_MAXMEMORY if host.nodes else "",
         COMPOSE_PROGRAM if plan.image else SYSTEMD_PROGRAM,
         FILES,
         CERTIFICATES if plan.tls else "",
@@ -135,6 +146,8 @@ def format_installer(plan: DeploymentPlan, host: Host, services: Sequence[Servic
         ip=host.ip,
         memory=host.memory // MIB,
         min_memory=int(host.memory * VISIBLE_MEMORY) // MIB,
+        node_memory=host.node_memory if host.nodes else 0,
+        maxmemory=f"{plan.maxmemory // MIB}mb",
         sources="a checkout" if plan.image else "a checkout or a wheel",
         releases=RELEASES,
         image=shlex.quote(plan.image),

@@ -20,7 +20,7 @@ from hypothesis import strategies as st
 
 from sentrio.cluster.operator.deploy.command import deploy
 from sentrio.cluster.operator.deploy.plan import MIB, DeploymentPlan, Host, add_hosts, lay_out
-from sentrio.cluster.operator.deploy.services import list_services
+from sentrio.cluster.operator.deploy.services import CONFIG_FOLDER, list_services
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.tool.layout import plan_layout
 from sentrio.cluster.operator.tool.placement import PlacedNode
@@ -193,6 +193,25 @@ def test_bad_requests_write_nothing(tmp_path: Path, words: str, code: int, text:
     done = run(tmp_path / "out", *words.split())
     assert (done.exit_code, text in done.output) == (code, True), done.output
     assert not (tmp_path / "out").exists()
+
+
+@pytest.mark.parametrize(
+    ("installed", "is_refused"),
+    [("0", False), ("300mb", False), ("9gb", True), (f"{9 << 30}", True)],
+)
+def test_the_installer_never_sets_a_limit_below_maxmemory(
+    tmp_path: Path, installed: str, is_refused: bool
+) -> None:
+    assert run(tmp_path / "out", *HOSTS, "--memory", "4gb").exit_code == 0
+    script = (tmp_path / "out" / HOSTS[0] / "install").read_text()
+    check = script[script.index("for path in") : script.index("\ndone\n")] + "\ndone"
+    (tmp_path / "node-7001.conf").write_text(
+        f"maxmemory-policy noeviction\nmaxmemory {installed}\n"
+    )
+    text = 'fail() { echo "$*"; exit 1; }\n' + check.replace(CONFIG_FOLDER, str(tmp_path))
+    done = subprocess.run(["sh", "-euc", text], capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (is_refused, "")
+    assert ("CONFIG SET maxmemory" in done.stdout) == is_refused
 
 
 def test_compose_runs_what_systemd_runs(tmp_path: Path) -> None:
