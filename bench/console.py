@@ -41,10 +41,10 @@ def run(servers: Servers, shards: int, rounds: int, seconds: float) -> Iterator[
     """The speed and the cost of the console, for a cluster with three sentinels.
 
     The overview is timed in Chromium, from the start of the navigation until the whole page has
-    loaded, with an empty cache. A failover is timed from the first `+switch-master` that any
-    sentinel publishes after `kill -9` of a master, until it is in the page; a negative time means
-    that the console saw the promotion first. The nodes' cost is the number of commands that they
-    execute beyond those of the sentinels and the replicas. Times are medians.
+    loaded, with an empty cache. A failover is timed from the first `+promoted-slave` or
+    `+switch-master` that any sentinel publishes after `kill -9` of a master, until it is in the
+    page. The nodes' cost is the number of commands that they execute beyond those of the sentinels
+    and the replicas. Times are medians.
     """
     with Cluster.of([servers.ours] * 2 * shards, sync_replication=True) as cluster:
         cluster.form(shards, {shards + n: n for n in range(shards)}).monitor()
@@ -120,8 +120,9 @@ def _time_failover(cluster: Cluster, page: Page) -> float:
 
     def listen(sentinel: SentinelProcess) -> None:
         with closing(redis.Redis(*sentinel.address).pubsub()) as events, suppress(redis.RedisError):
-            events.subscribe("+switch-master")
-            events.get_message(timeout=10)
+            for channel in ("+promoted-slave", "+switch-master"):
+                events.subscribe(channel)
+                events.get_message(timeout=10)
             subscribed.wait()
             if events.get_message(timeout=30):
                 announced.append(1000 * time.time())
@@ -131,10 +132,13 @@ def _time_failover(cluster: Cluster, page: Page) -> float:
         thread.start()
     victim = cluster.masters[-1]
     subscribed.wait(30)
+    killed = 1000 * time.time()
     victim.kill()
     for thread in threads:
         thread.join()
     shown = float(page.wait_for_function("() => window.shownAt").json_value())
+    if shown < killed:
+        raise RuntimeError("The page has shown a failover before the master was killed.")
     victim.start()
     cluster.wait_until_whole()
     return shown - min(announced)
