@@ -38,6 +38,8 @@ from tests.simulation.everything import Simulation, run_everything, run_workload
 from tests.simulation.storing import StoringPeer
 from tests.simulation.worlds import WORLDS
 from tests.suites import long
+from tests.workload import shop_clients
+from tests.workload.clients import REFUSALS
 from tests.workload.platform import Broken
 from tests.workload.sync_deployment import SyncCluster, SyncMonitored
 from tests.workload.sync_rounds import SyncWorkload
@@ -210,7 +212,10 @@ def test_the_workload_finds_a_backup_without_a_pause(monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.long
-def test_the_workload_finds_a_router_that_splits_requests() -> None:
+def test_the_workload_finds_a_router_that_splits_requests(monkeypatch: pytest.MonkeyPatch) -> None:
+    # Such a router refuses the commands that it cannot split, which is not the fault to be found.
+    monkeypatch.setattr(shop_clients, "REFUSALS", (*REFUSALS, "CROSSSLOT "))
+
     def make(simulation: Simulation) -> SyncWorkload:
         cluster = SyncCluster(simulation, random.Random(1), "none")
         cluster.router_lines.append("router-split yes")

@@ -14,6 +14,7 @@ from typing import Final
 import trio
 
 from sentrio.cluster.machine.slots import key_slot
+from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import parse_view
 from tests.workload import faults
 from tests.workload.deployment import (
@@ -387,10 +388,11 @@ async def _kill_routers(round: Round) -> None:
             round.crash(router, power=draw.random() < 0.5)
         if len(round.names) == 1 and routers == cluster.routers:
             await trio.sleep(MAX_LOCK_TIMEOUTS * round.platform.timeout)
-            try:
-                await cluster.check_no_transactions(cluster.masters, "open", "prepared")
-            except NotYet as reason:
-                raise Broken(f"the locks of a dead router remain: {reason}") from None
+            for master in cluster.masters:
+                # A master that runs a slow script answers only afterwards.
+                report = parse_info(await cluster.order(master, "INFO", "cluster"))
+                if any(report[f"cluster_transactions_{s}"] != "0" for s in ("open", "prepared")):
+                    raise Broken(f"the locks of a dead router remain on {master.name}")
         await _start_all(round, routers)
 
 
