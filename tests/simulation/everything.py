@@ -226,7 +226,7 @@ def run_shop(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
 
 
 def run_backups(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
-    """Like :func:`run_shop`, with backups, each of which must show one instant of the shop."""
+    """Like :func:`run_shop`, with restores, and backups that must each show one instant of it."""
     return run_workload(seed, echo, lambda on: BackupWorkload(draw_sync_deployment(on, seed, 1.0)))
 
 

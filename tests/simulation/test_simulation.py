@@ -9,14 +9,19 @@ import os
 import random
 import subprocess
 import sys
+from contextlib import suppress
 from functools import partial
+from typing import Any
 
 import pytest
 
 from sentrio.cluster.machine.slot_moves import SlotMove, SlotMoves
 from sentrio.cluster.mode.bus_auth import BusAuthenticator
+from sentrio.cluster.operator.tool.backup.attempts import Unavailable
+from sentrio.cluster.operator.tool.backup.loader import Loader
 from sentrio.cluster.operator.tool.backup.write_pause import WritePause
 from sentrio.cluster.router.recovery import Recovery
+from sentrio.node.client.errors import Unreachable
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.session import Session
 from sentrio.node.persistence.aof import ON
@@ -208,6 +213,19 @@ def test_the_workload_finds_a_router_that_resends_every_write(
 def test_the_workload_finds_a_backup_without_a_pause(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(WritePause, "run", lambda _, work: work())
     with pytest.raises(Broken, match="a backup"):
+        run_until_broken("backups")
+
+
+@pytest.mark.long
+def test_the_workload_finds_a_restore_that_ignores_errors(monkeypatch: pytest.MonkeyPatch) -> None:
+    send_window = Loader._send_window
+
+    async def send_once(*arguments: Any) -> None:
+        with suppress(Unavailable, Unreachable):
+            await send_window(*arguments)
+
+    monkeypatch.setattr(Loader, "_send_window", send_once)
+    with pytest.raises(Broken, match="a restore"):
         run_until_broken("backups")
 
 

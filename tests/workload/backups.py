@@ -12,7 +12,7 @@ from typing import Any, Final
 import trio
 
 from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.operator.deployment.errors import find_failure
+from sentrio.cluster.operator.deployment.errors import Refused, find_failure
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.backup.attempts import gather, is_transient
 from sentrio.cluster.operator.tool.backup.instant import Snapshotter
@@ -43,7 +43,8 @@ class BackupClient(ShopClient):
             with trio.move_on_after(MAX_DURATION_TIMEOUTS * platform.timeout):
                 self._record(order, await self._take_backup())
         except Exception as raised:
-            if not is_transient(error := find_failure(raised)):
+            # A node that has lost its disk is a cluster without slots, which is refused.
+            if not is_transient(error := find_failure(raised)) and not isinstance(error, Refused):
                 raise
             order.error = str(error)
         platform.note(self.name, str(order))

@@ -26,6 +26,7 @@ from tests.workload.deployment import TAGS, NotYet, Shard
 from tests.workload.faults import Fault, Round
 from tests.workload.observations import Observations
 from tests.workload.platform import Broken, Platform
+from tests.workload.restores import RestoreClient
 from tests.workload.rounds import Workload
 from tests.workload.shop import Shop
 from tests.workload.shop_clients import ShopClient
@@ -239,26 +240,23 @@ class ShopWorkload(SyncWorkload):
 
 
 class BackupWorkload(SyncWorkload):
-    """One run of a cluster that is backed up again and again while it fails and slots move."""
+    """One run of a cluster that is backed up and restored to while it fails and slots move."""
 
     themes = ("interrupt moves", "")
 
     def _make_shop_clients(self, shop: Shop) -> list[ShopClient]:
-        operator = BackupClient(
-            f"backup{self.counts['rounds']}",
-            self._deployment,
-            self._ledger,
-            self._requests,
-            shop,
-            router=None,
-            timeout=self._platform.timeout,
-        )
-        return [*super()._make_shop_clients(shop), operator]
+        number, timeout = self.counts["rounds"], self._platform.timeout
+        common = (self._deployment, self._ledger, self._requests, shop)
+        saver = BackupClient(f"backup{number}", *common, router=None, timeout=timeout)
+        self._restorer = RestoreClient(f"restore{number}", *common, router=None, timeout=timeout)
+        return [*super()._make_shop_clients(shop), saver, self._restorer]
 
     async def _check_shop(self, shop: Shop, *, has_lost: bool) -> None:
         await super()._check_shop(shop, has_lost=has_lost)
+        await self._restorer.check(has_lost=has_lost)
         backups = [order for order in shop.history if order.source == BACKUP]
         self.counts.update(f"backups {order.outcome.value}" for order in backups)
+        self.counts["restores"] += sum(self._restorer.attempts)
 
 
 class KillWorkload(SyncWorkload):
