@@ -8,12 +8,16 @@ import socket
 import ssl
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
-import hypercorn.trio
 import trio
 from hypercorn.config import Config
+from hypercorn.trio.tcp_server import TCPServer
+from hypercorn.trio.worker_context import WorkerContext
+from hypercorn.typing import ConnectionState
+from hypercorn.utils import wrap_app
 from starlette.applications import Starlette
 from starlette.middleware import Middleware
 from starlette.routing import Mount
@@ -53,20 +57,51 @@ async def serve(
     on_listening: Callable[[Settings], None],
 ) -> None:
     """Run a console until SIGINT or SIGTERM. Raises Refused if it cannot listen."""
-    config = _configure(settings)
+    config, tls = _configure(settings)
     listener = _listen(settings.address)
     settings = replace(settings, address=Address(settings.address.host, listener.getsockname()[1]))
-    config.bind = [f"fd://{listener.detach()}"]
+    listeners = [trio.SocketListener(trio.socket.from_stdlib_socket(listener))]
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
         async with trio.open_nursery() as nursery:
             console = Console(settings, observer, processes, nursery)
-            nursery.start_soon(hypercorn.trio.serve, make_application(console), config)  # type: ignore[arg-type]
+            handler = partial(_serve_client, make_application(console), config, tls)
+            nursery.start_soon(trio.serve_listeners, handler, listeners)
             on_listening(settings)
             await anext(signals)
             nursery.cancel_scope.cancel()
 
 
-def _configure(settings: Settings) -> Config:
+async def _serve_client(
+    application: Starlette, config: Config, tls: ssl.SSLContext | None, stream: trio.SocketStream
+) -> None:
+    """Let Hypercorn serve one connection, which cannot affect the others.
+
+    In Hypercorn 0.18's own `serve`, one connection can end the whole server or hold up its exit.
+    """
+
+    async def close_at_end() -> None:
+        try:
+            await trio.sleep_forever()
+        finally:
+            stream.socket.close()
+
+    server = TCPServer(
+        wrap_app(application, 0, "asgi"),  # type: ignore[arg-type]
+        config,
+        WorkerContext(None),
+        ConnectionState({}),
+        trio.SSLStream(stream, tls, server_side=True, https_compatible=True) if tls else stream,  # type: ignore[arg-type]
+    )
+    try:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(close_at_end)
+            await server.run()
+            nursery.cancel_scope.cancel()
+    except* Exception as errors:
+        logging.getLogger("console").warning("Closed a connection: %r", errors.exceptions[0])
+
+
+def _configure(settings: Settings) -> tuple[Config, ssl.SSLContext | None]:
     config = Config()
     config.include_server_header = False
     config.keep_alive_timeout = REQUEST_TIMEOUT_SECONDS
@@ -74,13 +109,13 @@ def _configure(settings: Settings) -> Config:
     if settings.certificate:
         config.certfile, config.keyfile = map(str, settings.certificate)
         try:
-            config.create_ssl_context()
+            return config, config.create_ssl_context()
         except (OSError, ssl.SSLError) as error:
             raise Refused(
                 f"{config.certfile} and {config.keyfile} are not a certificate and its key in PEM "
                 f"format: {error}"
             ) from None
-    return config
+    return config, None
 
 
 def _listen(address: Address) -> socket.socket:
