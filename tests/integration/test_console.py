@@ -166,6 +166,15 @@ def test_the_prompt_keeps_its_state_and_follows_redirects(
     assert "no server at" in visitor.run("PING", target="127.0.0.1:1")[0]
 
 
+def test_a_redirect_does_not_lead_out_of_the_deployment(cluster: Cluster, visitor: Visitor) -> None:
+    """A script can return any error, and a new connection would begin with the password."""
+    with Server() as foreign:
+        for error in (f"MOVED 1 {foreign[0].endpoint}", "ASK me later"):
+            line = f'EVAL "return redis.error_reply(ARGV[1])" 0 "{error}"'
+            assert visitor.run(line, target=cluster[0].endpoint) == [f"(error) {error}"]
+        assert "cmdstat_eval" not in foreign[0].info("commandstats")
+
+
 def test_a_transaction_does_not_continue_on_a_new_connection(
     cluster: Cluster, visitor: Visitor
 ) -> None:

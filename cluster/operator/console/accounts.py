@@ -67,7 +67,7 @@ class Account:
         self.keyspace = Keyspace(self.pool, observer)
         self.analysis = KeyAnalysis(self.keyspace, JobSlot(nursery, on_change))
         self.reports = Reports(self.open_pool, nursery, on_change)
-        self.prompts = Prompts(self.pool, settings.is_read_only)
+        self.prompts = Prompts(self.pool, observer, settings.is_read_only)
 
     def open_pool(self) -> NodePool:
         """Return a pool for a command of `sentrio cluster`. Close it afterwards. Raises Failed."""

@@ -1,10 +1,12 @@
 """The command prompt: a connection that keeps its database and transaction between commands.
 
-Like `redis-cli -c`, it follows redirects, and stays with the node that it was sent to.
+Like `redis-cli -c`, it follows redirects, and stays with the node that it was sent to. But it only
+goes to known nodes: a script can return any redirect, and a connection begins with the password.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 import trio
@@ -12,6 +14,7 @@ import trio
 from sentrio.cluster.operator.console.keyspace import read_redirect
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.observer.observer import DeploymentObserver
 from sentrio.cluster.operator.tool.inspection import format_reply
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply
@@ -101,8 +104,11 @@ class Outcome(NamedTuple):
 class Prompt:
     """One prompt, which begins at ``target``."""
 
-    def __init__(self, pool: NodePool, target: Address, is_read_only: bool) -> None:
+    def __init__(
+        self, pool: NodePool, observer: DeploymentObserver, target: Address, is_read_only: bool
+    ) -> None:
         self._pool = pool
+        self._observer = observer
         self._is_read_only = is_read_only
         self._connection = pool.open(target, REPLY_TIMEOUT_SECONDS)
         self._has_multi = self._has_watch = False
@@ -173,23 +179,30 @@ class Prompt:
     async def _send(self, words: list[bytes]) -> Reply:
         (reply,) = await self._connection.pipeline([words])
         for _ in range(MAX_REDIRECTS):
-            is_redirect = isinstance(reply, ErrorReply) and reply.code in ("MOVED", "ASK")
-            if not is_redirect or self._has_multi or self._has_watch:
+            address = self._find_destination(reply)
+            if address is None or self._has_multi or self._has_watch:
                 break
             old = self._connection
             old.close()
-            address = read_redirect(reply, old.address)
             self._connection = self._pool.open(address, REPLY_TIMEOUT_SECONDS, old.database)
             asking = [[b"ASKING"]] if reply.code == "ASK" else []
             *_, reply = await self._connection.pipeline([*asking, words])
         return reply
 
+    def _find_destination(self, reply: Reply) -> Address | None:
+        """Return the node to which a reply redirects, if it is one of the deployment."""
+        if isinstance(reply, ErrorReply) and reply.code in ("MOVED", "ASK"):
+            with suppress(IndexError, ValueError):
+                return self._observer.find_node(read_redirect(reply, self._connection.address))
+        return None
+
 
 class Prompts:
     """The prompts of one user, by a name that each tab chooses."""
 
-    def __init__(self, pool: NodePool, is_read_only: bool) -> None:
+    def __init__(self, pool: NodePool, observer: DeploymentObserver, is_read_only: bool) -> None:
         self._pool = pool
+        self._observer = observer
         self._is_read_only = is_read_only
         self._prompts: dict[str, Prompt] = {}  # the least recently used first
 
@@ -197,7 +210,7 @@ class Prompts:
         """Give a tab a new prompt, in place of the one that it may have."""
         if name in self._prompts:
             self._prompts.pop(name).close()
-        self._prompts[name] = Prompt(self._pool, target, self._is_read_only)
+        self._prompts[name] = Prompt(self._pool, self._observer, target, self._is_read_only)
         if len(self._prompts) > MAX_PROMPTS:
             self._prompts.pop(next(iter(self._prompts))).close()
 

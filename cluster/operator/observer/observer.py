@@ -118,6 +118,14 @@ class DeploymentObserver:
                     return address, monitored.name
         return None
 
+    def find_node(self, address: Address) -> Address | None:
+        """Return where the node is observed that the cluster calls by an address or a host name."""
+        for line in self._nodes.lines:
+            if line.hostname and address == (line.hostname, line.port):
+                return self._nodes.locate(line)
+        address = self._nodes.resolve(address)
+        return address if address in self._nodes.probes else None
+
     def expect_failover(self, master: Address) -> None:
         """Measure the next failover of a master from now on, because the operator requests it."""
         self._detector.expect(master, trio.current_time())
