@@ -283,6 +283,7 @@ def test_users_log_in_and_have_their_own_rights() -> None:
             node.call("ACL", "SETUSER", "clerk", "on", ">pen", *rights)
             node.call("ACL", "SETUSER", "blind", "on", ">pen", "~*", "+get")
             node.call("ACL", "SETUSER", "anyone", "on", "nopass", "~*", "+@all")
+            node.call("ACL", "SETUSER", "blank", "on", ">", "+info")
         for path in ("/", "/keys", "/status", "/prompt/commands", "/samples", "/events", "/x"):
             assert master.endpoint not in clerk.read(path)
             assert clerk.get(path).url.path in ("/login", "/x")
@@ -290,6 +291,7 @@ def test_users_log_in_and_have_their_own_rights() -> None:
         assert "is wrong" in clerk.log_in("clerk", "pencil")
         assert "needs the right to run INFO" in clerk.log_in("blind", "pen")
         assert "anyone could log in" in clerk.log_in("anyone", "x")
+        assert "anyone could log in" in clerk.log_in("blank", "")
         response = clerk.post(
             "/login?next=//shop.example", data={"user": "clerk", "password": "pen"}
         )

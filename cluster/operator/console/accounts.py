@@ -158,7 +158,7 @@ class Accounts:
         async with self._login_lock:
             try:
                 await self._verify(credentials)
-                await self._require_password(user)
+                await self._require_password(user, password)
             except Refused:
                 with trio.CancelScope(shield=True):
                     await trio.sleep(FAILED_LOGIN_DELAY_SECONDS)
@@ -193,10 +193,13 @@ class Accounts:
             if isinstance(reply, ErrorReply) and reply.code == "NOPERM":
                 raise Refused(f"The user {name} needs the right to run {' '.join(request)}.")
 
-    async def _require_password(self, name: str) -> None:
-        """Raise Refused if the servers accept any password for a user."""
+    async def _require_password(self, name: str, password: str) -> None:
+        """Raise Refused if the servers accept any password for a user, or if it is empty.
+
+        With an empty one, connections would send no AUTH, and have the default user's rights.
+        """
         (login,) = await self._try_password(name, secrets.token_hex())
-        if not isinstance(login, ErrorReply):
+        if not password or not isinstance(login, ErrorReply):
             raise Refused(
                 f"The user {name} has no password, so anyone could log in. Give it one, or start "
                 "the console with --no-login."
