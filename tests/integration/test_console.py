@@ -8,6 +8,7 @@ import ssl
 import subprocess
 from collections.abc import Iterator
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 import httpx
@@ -318,6 +319,32 @@ def test_users_log_in_and_have_their_own_rights() -> None:
         admin.post("/logout")
         admin.cookies.update(token)
         assert admin.get("/").url.path == "/login"
+
+
+def test_a_right_on_one_master_is_none_on_another() -> None:
+    create = partial(Sentinels, replicas=1, password=PASSWORD)
+    with create() as group, create() as other:
+        sentinel = group.sentinels[0]
+        sentinel.call("SENTINEL", "MONITOR", "other", *other.master.address, 2)
+        sentinel.call("SENTINEL", "SET", "other", "auth-pass", PASSWORD)
+        first, second = sorted((group, other), key=lambda each: each.master.port)
+        for node in first.nodes:
+            node.call("ACL", "SETUSER", "clerk", "on", ">pen", "+@all")
+        for node in second.nodes:
+            node.call("ACL", "SETUSER", "clerk", "on", ">pen", "+info")
+        with (
+            running_console(sentinel.endpoint, password=PASSWORD) as (url, _),
+            Visitor(url) as clerk,
+        ):
+            wait_until(lambda: "Log out" in clerk.log_in("clerk", "pen"), "the first survey")
+            action = f"/confirm/failover?server={second.master.endpoint}"
+            clerk.wait_for(action, "The sentinels choose")
+            clerk.confirm(action)
+            clerk.wait_for("/actions", "clerk needs the right to run FAILOVER")
+            for node in second.nodes:  # This clerk is someone else.
+                node.call("ACL", "SETUSER", "clerk", "resetpass", ">ink", "+@all")
+            clerk.confirm(action)
+            clerk.wait_for("/actions", "password is wrong")
 
 
 def test_a_cut_and_a_public_address(tmp_path: Path) -> None:

@@ -83,11 +83,18 @@ class Account:
             raise reply
         return reply
 
-    async def require_right(self, *words: str) -> None:
-        """Raise Refused unless the user may run a command. For what no node would check itself."""
+    async def require_right(self, *words: str, master: Address | None = None) -> None:
+        """Raise Refused unless the user may run a command. For what no node would check itself.
+
+        Sentinels may monitor unrelated masters, each with its own users. So with ``master``, it is
+        that one or one of its replicas that has to know the user.
+        """
         if self.credentials == self._settings.credentials:
             return
-        node = find_working_node(self._observer)
+        node = find_working_node(self._observer, master)
+        (login,) = await _try_password(self._settings, node, self.name, self.credentials.password)
+        if isinstance(login, ErrorReply):
+            raise Refused(f"For {node}, the user name or the password is wrong.")
         try:
             verdict = await self._observer.call(node, "ACL", "DRYRUN", self.name, *words)
         except ErrorReply as error:
@@ -102,9 +109,16 @@ class Account:
         self.pool.close()
 
 
-def find_working_node(observer: DeploymentObserver) -> Address:
-    """Return a node that answers, preferably a healthy one. Raises Failed."""
-    nodes = [node for node in observer.survey.nodes if node.is_reachable]
+def find_working_node(observer: DeploymentObserver, master: Address | None = None) -> Address:
+    """Return a node that answers, preferably a healthy one. Raises Failed.
+
+    With ``master``, it is that one or one of its replicas.
+    """
+    nodes = [
+        node
+        for node in observer.survey.nodes
+        if node.is_reachable and master in (None, node.address, node.master)
+    ]
     if not nodes:
         raise Failed("No node answers at the moment.")
     return min(nodes, key=lambda node: node.level).address
@@ -184,7 +198,10 @@ class Accounts:
         requests = [("INFO", "cluster")]
         if self._observer.survey.is_cluster:
             requests.append(("CLUSTER", "NODES"))
-        login, *replies = await self._try_password(name, credentials.password, requests)
+        node = find_working_node(self._observer)
+        login, *replies = await _try_password(
+            self._settings, node, name, credentials.password, requests
+        )
         if isinstance(login, ErrorReply):
             if login.code != "WRONGPASS":
                 raise Failed(login.text)
@@ -198,18 +215,19 @@ class Accounts:
 
         With an empty one, connections would send no AUTH, and have the default user's rights.
         """
-        (login,) = await self._try_password(name, secrets.token_hex())
+        node = find_working_node(self._observer)
+        (login,) = await _try_password(self._settings, node, name, secrets.token_hex())
         if not password or not isinstance(login, ErrorReply):
             raise Refused(
                 f"The user {name} has no password, so anyone could log in. Give it one, or start "
                 "the console with --no-login."
             )
 
-    async def _try_password(
-        self, name: str, password: str, requests: Sequence[Request] = ()
-    ) -> list[Reply]:
-        """Return the replies to AUTH and to further requests. Raises Failed, Unreachable."""
-        node, network = find_working_node(self._observer), self._settings.network
-        connection = AsyncConnection(network, node, Credentials(), PAGE_REPLY_TIMEOUT_SECONDS)
-        with closing(connection):
-            return await connection.pipeline([("AUTH", name, password), *requests])
+
+async def _try_password(
+    settings: Settings, node: Address, name: str, password: str, requests: Sequence[Request] = ()
+) -> list[Reply]:
+    """Return a node's replies to AUTH and to further requests. Raises Unreachable."""
+    connection = AsyncConnection(settings.network, node, Credentials(), PAGE_REPLY_TIMEOUT_SECONDS)
+    with closing(connection):
+        return await connection.pipeline([("AUTH", name, password), *requests])

@@ -91,15 +91,15 @@ def _as_job(
 
 async def _plan_failover(visit: Visit) -> PendingAction:
     observer, account = visit.console.observer, visit.account
+    node = visit.find_server(visit.get("server"))
 
     async def call(address: Address, *words: Word) -> Reply:
         if visit.find_server(str(address)).role is ServerRole.SENTINEL:
-            await account.require_right("FAILOVER")
+            await account.require_right("FAILOVER", master=node.master or node.address)
             return await observer.call(address, *words)
         with closing(account.open_pool()) as pool:
             return await pool.call(address, *words)
 
-    node = visit.find_server(visit.get("server"))
     old = str(node.master or node.address)
     action = plan_failover(observer, node, call)
 
