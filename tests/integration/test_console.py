@@ -263,6 +263,7 @@ def test_read_only(cluster: Cluster) -> None:
         assert reads == ["v", "embstr", "x"]
         writes = ["DEL k", "GETEX k EX 1", "EVAL 'return 1' 0", "CONFIG GET requirepass"]
         writes += ["CLUSTER FAILOVER", "CLIENT KILL TYPE normal", "PUBLISH a b", "FLUSHALL", "NOPE"]
+        writes += ["EVAL_RO 'return 1' 0", "FCALL_RO f 0"]  # which could block a node for ever
         assert set(visitor.run(*writes)) == {"(error) This console is read-only."}
         for action in (f"failover?server={master.endpoint}", "rebalance", "backup"):
             response = visitor.post(f"/confirm/{action}", data={"question": "?"})

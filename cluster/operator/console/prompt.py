@@ -49,6 +49,8 @@ UNSUPPORTED: Final = frozenset(
         "script|debug",
     ]
 )
+# Servers flag these as `readonly`, but a script can block a node until someone else kills it.
+READ_ONLY_SCRIPTS: Final = frozenset(["eval_ro", "evalsha_ro", "fcall_ro"])
 # What a read-only console runs, besides the commands that the server flags as `readonly`.
 HARMLESS: Final = frozenset(
     [
@@ -173,7 +175,9 @@ class Prompt:
         (infos,) = await self._pool.send_repeatable(self._connection.address, [request])
         if isinstance(infos, ErrorReply):
             raise Refused(f"This console is read-only, and cannot check the command: {infos.text}")
-        if not any(info and b"readonly" in info[2] for info in infos):
+        if names[0] in READ_ONLY_SCRIPTS or not any(
+            info and b"readonly" in info[2] for info in infos
+        ):
             raise Refused("This console is read-only.")
 
     async def _send(self, words: list[bytes]) -> Reply:
