@@ -202,6 +202,19 @@ def test_a_failover_is_confirmed_once(cluster: Cluster, visitor: Visitor) -> Non
     assert new.is_master
 
 
+def test_a_failover_that_may_lose_writes_is_confirmed_as_such(
+    cluster: Cluster, visitor: Visitor
+) -> None:
+    old, new = cluster.master_of("k"), cluster.replica_of("k")
+    visitor.wait_for("/", f"{new.endpoint} replica")
+    url = f"/confirm/failover?server={old.endpoint}"
+    question = f"Promote {new.endpoint} in place of {old.endpoint}?"
+    assert question in visitor.read(url)
+    with old.paused():
+        visitor.wait_for(url, "are lost")
+        assert "nothing was done" in extract_text(visitor.post(url, data={"question": question}))
+
+
 def test_a_handover_before_an_exit_is_planned(cluster: Cluster, visitor: Visitor) -> None:
     old, new = cluster.master_of("k"), cluster.replica_of("k")
     visitor.wait_for("/", f"{new.endpoint} replica in sync")

@@ -47,19 +47,19 @@ def plan_failover(
     call = call or observer.call
     survey = observer.survey
     replica, master = choose_replica(survey, node)
-    question = f"Promote {replica.address} in place of {master.address}?"
-    warning = ""
+    old, warning = str(master.address), ""
     if not master.is_reachable:
-        warning = (
-            f"{master.address} does not answer. Writes that the replica has not received are lost."
-        )
+        # In the question, because the console compares that when the answer arrives.
+        old += ", which does not answer"
+        warning = "Writes that the replica has not received are lost."
+    question = f"Promote {replica.address} in place of {old}?"
     if survey.is_cluster:
         how = choose_method(survey, master)
         work = partial(_send, call, replica.address, "CLUSTER", "FAILOVER", *how)
     elif monitor := observer.find_monitor(master.address):
         sentinel, name = monitor
-        question = f"Replace the master {master.address}?"
-        warning = "The sentinels choose the replica."
+        question = f"Replace the master {old}?"
+        warning = f"The sentinels choose the replica. {warning}".strip()
         work = partial(_send, call, sentinel, "SENTINEL", "FAILOVER", name)
     elif observer.sentinels and not survey.sentinels:
         raise Refused("The sentinels have not been found yet. Try again in a moment.")
