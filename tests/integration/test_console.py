@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import html
 import re
+import socket
 import ssl
 import subprocess
 from collections.abc import Iterator
@@ -251,6 +252,24 @@ def test_no_page_hangs_with_a_node(cluster: Cluster, visitor: Visitor) -> None:
             assert "Some keys are missing" in visitor.read("/keys")
             assert re.search("no answer|not answer", visitor.read(f"/servers/{master.endpoint}"))
             visitor.wait_for("/", "8,192 slots have no master")
+
+
+def test_a_node_that_a_script_blocks_is_not_healthy() -> None:
+    with (
+        Cluster(shards=1, replicas=0, sentinels=0) as cluster,
+        running_console(cluster[0].endpoint) as (url, _),
+        Visitor(url) as visitor,
+        socket.create_connection(cluster[0].address) as client,
+    ):
+        master = cluster[0]
+        master.call("CONFIG", "SET", "busy-reply-threshold", 100)
+        visitor.wait_for("/", f"{master.endpoint} master up")
+        client.sendall(b'EVAL "while true do end" 0\r\n')
+        try:
+            assert "SCRIPT KILL" in visitor.wait_for("/", f"Master {master.endpoint}: busy")
+        finally:
+            master.call("SCRIPT", "KILL")
+        visitor.wait_for("/", f"{master.endpoint} master up")
 
 
 def test_other_sites_get_nothing(cluster: Cluster, visitor: Visitor) -> None:

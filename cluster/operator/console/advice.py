@@ -26,6 +26,7 @@ REMEDIES: Final = {
     "read-only": "It refuses writes until it has enough replicas in sync. Start them.",
     "cluster down": "It sees slots without a master, or cannot reach most masters.",
     "saving fails": "Check its log, and the free space on its disk.",
+    "busy": "A script blocks it. Send it SCRIPT KILL or FUNCTION KILL.",
     "failing over": "It is replacing a master.",
     "master down": "It will replace the master if most sentinels agree, and a replica is fit.",
     "wrong password": "Restart the console with the current password.",

@@ -119,8 +119,9 @@ class ServerProbe:
                 self._connection.close()
                 self._connection, self._fallback = self._fallback, None
                 replies = await self._connection.pipeline(self.build_requests())
-            if _is_refused(replies[0]):
-                raise Unreachable(f"{self.address}: {replies[0].text}")
+            if _is_refused(replies[0]) or any(map(_is_busy, replies)):
+                refusal = next(each for each in replies if isinstance(each, ErrorReply))
+                raise Unreachable(f"{self.address}: {refusal.text}")
         except Unreachable as error:
             if self.silent_since is None:
                 self.silent_since = asked_at
@@ -153,6 +154,10 @@ class ServerProbe:
 
 def _is_refused(reply: Reply) -> bool:
     return isinstance(reply, ErrorReply) and reply.code in ("NOAUTH", "NOPERM")
+
+
+def _is_busy(reply: Reply) -> bool:
+    return isinstance(reply, ErrorReply) and reply.code == "BUSY"
 
 
 class NodeProbe(ServerProbe):

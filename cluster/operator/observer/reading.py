@@ -132,6 +132,8 @@ def describe_silence(probe: ServerProbe, silence: float, end: str = "") -> State
     if "NOPERM" in fault:
         return "no permission", "", Severity.BAD
     duration = f"{int(silence)} s" if probe.has_answered else ""
+    if "BUSY" in fault:
+        return "busy", duration, Severity.BAD
     return "down" if REFUSED in fault else "no answer", duration, Severity.BAD
 
 
