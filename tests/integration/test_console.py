@@ -272,6 +272,20 @@ def test_a_node_that_a_script_blocks_is_not_healthy() -> None:
         visitor.wait_for("/", f"{master.endpoint} master up")
 
 
+def test_a_false_announcement_does_not_end_the_console() -> None:
+    with (
+        Server() as server,
+        running_console(server[0].endpoint) as (url, _),
+        Visitor(url) as visitor,
+    ):
+        for port in ("\u00b2", "99999"):
+            hello = f"127.0.0.1,{port},id,0,shop,127.0.0.1,1,0"
+            wait_until(
+                partial(server[0].call, "PUBLISH", "__sentinel__:hello", hello), "a listener"
+            )
+        visitor.wait_for("/", "Healthy")
+
+
 def test_other_sites_get_nothing(cluster: Cluster, visitor: Visitor) -> None:
     fields = {"name": "x", "line": "SET k forged", "target": cluster[0].endpoint}
     port = visitor.base_url.port

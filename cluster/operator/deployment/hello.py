@@ -8,6 +8,8 @@ from typing import Final
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.info import parse_integer
+from sentrio.node.protocol.ports import MAX_PORT
 
 HELLO_CHANNEL: Final = "__sentinel__:hello"
 HELLO_FIELDS: Final = 8
@@ -16,9 +18,10 @@ HELLO_FIELDS: Final = 8
 def parse_hello(payload: bytes) -> tuple[Address, str] | None:
     """Return the address of the sentinel in an announcement, and the name of its master."""
     fields = payload.decode(errors="replace").split(",")
-    if len(fields) != HELLO_FIELDS or not fields[1].isdigit():
+    port = parse_integer(fields[1]) if len(fields) == HELLO_FIELDS else None
+    if port is None or not 0 < port <= MAX_PORT:
         return None
-    return Address(fields[0], int(fields[1])), fields[4]
+    return Address(fields[0], port), fields[4]
 
 
 async def find_sentinel(connection: AsyncConnection) -> tuple[Address, str]:
