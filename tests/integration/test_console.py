@@ -394,6 +394,23 @@ def test_a_right_on_one_master_is_none_on_another() -> None:
             clerk.wait_for("/actions", "password is wrong")
 
 
+def test_the_playground_outlasts_its_faults(tmp_path: Path) -> None:
+    words = ["--shards=1", "--replicas=0", "--port=auto"]
+    with running_up(tmp_path, *words) as up, Visitor(up["console"]) as visitor:
+        node, router = up["nodes"][0]["address"], up["router"]["address"]
+        visitor.wait_for("/playground", f"{router} router up")
+        visitor.confirm(f"/confirm/restart?server={node}")
+        visitor.wait_for("/playground", f"Restarting {node} done")
+        visitor.confirm(f"/confirm/kill?server={node}")
+        visitor.wait_for("/", f"{node} master killed")
+        visitor.confirm(f"/confirm/kill?server={router}")
+        visitor.wait_for("/", f"{router} router down")
+        for address in (node, router):
+            visitor.confirm(f"/confirm/start?server={address}")
+        visitor.wait_for("/", "All keys are served")
+        visitor.wait_for("/", f"{router} router up")
+
+
 def test_a_cut_and_a_public_address(tmp_path: Path) -> None:
     """Both need a network of their own."""
     if obstacle := find_obstacle():

@@ -245,7 +245,13 @@ class DeploymentObserver:
                 continue
             found = await fetch_routers(self._pool, nodes)
             is_first = self._routers is None
-            self._routers = (self._routers or []) if found is None else found
+            known = self._routers or []
+            if found is not None:
+                # Nodes that have restarted do not know an ended router, which can still be started.
+                reported = {each.address for each in found}
+                ended = [each for each in known if self._describe_end(each.address)]
+                known = found + [each for each in ended if each.address not in reported]
+            self._routers = known
             if is_first:
                 self._wake()
             while trio.current_time() < now + self._interval:  # noqa: ASYNC110 (it may shrink)
@@ -323,7 +329,7 @@ class DeploymentObserver:
         # A new master warns of its sentinels and replicas until it has connected to them.
         promoted = {each.new for each in self._failovers if _now() - each.at < SETTLING_TIME}
         settled = [node for node in nodes if str(node.address) not in promoted]
-        is_any_up = any(router.is_up for router in routers)
+        is_any_up = any(each.is_up and not self._describe_end(each.address) for each in routers)
         return Survey(
             routers=tuple(
                 read_router(each, is_any_up, self._describe_end(each.address)) for each in routers

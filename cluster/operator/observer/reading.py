@@ -175,7 +175,7 @@ def read_sentinel(
 
 def read_router(report: RouterReport, is_any_up: bool, end: str) -> NodeStatus:
     """Return a router's row. One that is down is less severe as long as another one is up."""
-    if report.is_up:
+    if report.is_up and not end:
         return NodeStatus(report.address, ServerRole.ROUTER)
     return NodeStatus(
         report.address,

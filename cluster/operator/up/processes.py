@@ -39,7 +39,7 @@ class ManagedProcess:
     """A node or sentinel, with the address at which it listens.
 
     ``ended`` describes how the process ended, and is empty while it runs. ``is_paused`` is
-    whether :meth:`pause` has stopped it.
+    whether :meth:`pause` has stopped it, and ``is_dismissed`` whether a request has ended it.
     """
 
     address: Address
@@ -48,6 +48,7 @@ class ManagedProcess:
     ended: str = ""
     command: Sequence[str] = field(default=(), repr=False)
     is_paused: bool = False
+    is_dismissed: bool = False
 
     @property
     def pid(self) -> int:
@@ -77,7 +78,7 @@ class ManagedProcess:
     def restart(self) -> None:
         """Restart the process, which must have exited. Raises OSError."""
         self.handle = start(self.command, self.folder, self.address).handle
-        self.ended = ""
+        self.ended, self.is_dismissed = "", False
 
     def tail(self) -> str:
         """Return the end of the log."""

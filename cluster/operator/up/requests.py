@@ -151,6 +151,7 @@ class ControlHandlers:
     async def kill(self, words: Sequence[str]) -> None:
         """Kill processes. Raises Refused."""
         for process in self._find(words):
+            process.is_dismissed = True
             process.handle.kill()
 
     async def pause(self, words: Sequence[str], *, is_paused: bool) -> None:
@@ -161,7 +162,10 @@ class ControlHandlers:
 
     async def restart(self, words: Sequence[str]) -> list[str]:
         """Stop processes with SIGTERM, and start them again. Raises ToolError."""
-        await stop(self._find(words))
+        processes = self._find(words)
+        for process in processes:
+            process.is_dismissed = True
+        await stop(processes)
         return await self.start([*words, "wait"])
 
     async def follow(self, _: Sequence[str]) -> None:

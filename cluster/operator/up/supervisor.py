@@ -95,7 +95,7 @@ class ClusterSupervisor:
         self._work = trio.CancelScope()
         self._shutdown_scope = trio.CancelScope(shield=True)
         self._all_nodes_exited = trio.Event()
-        """Set when all nodes have exited."""
+        """Set when all nodes have exited, and none of them on request."""
 
     @property
     def processes(self) -> list[ManagedProcess]:
@@ -148,7 +148,8 @@ class ClusterSupervisor:
         for console in self._consoles:
             if console.poll() and not self.stopping:
                 self.log(f"The console has ended ({console.ended}). Its log: {console.tail()}")
-        if self.nodes and all(node.ended for node in self.nodes):
+        # Whoever has asked for a node's end may want to start it again.
+        if self.nodes and all(node.ended and not node.is_dismissed for node in self.nodes):
             self._all_nodes_exited.set()
 
     def _describe_end(self, process: ManagedProcess) -> str:
