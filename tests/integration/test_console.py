@@ -177,6 +177,11 @@ def test_a_redirect_does_not_lead_out_of_the_deployment(cluster: Cluster, visito
         assert "cmdstat_eval" not in foreign[0].info("commandstats")
 
 
+def test_the_prompt_shows_what_cannot_be_seen(cluster: Cluster, visitor: Visitor) -> None:
+    lines = [r'ECHO "a\x00\xe2\x80\xae\xff\r\nb"', 'ECHO ""']
+    assert visitor.run(*lines, target=cluster[0].endpoint) == ["a\\x00\\u202e\\xff\nb", '""']
+
+
 def test_a_transaction_does_not_continue_on_a_new_connection(
     cluster: Cluster, visitor: Visitor
 ) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from starlette.responses import JSONResponse, Response
 
+from sentrio.cluster.operator.console.pages.formats import format_data
 from sentrio.cluster.operator.console.pages.handling import Visit, page, read_form
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.observer.survey import ServerRole
@@ -39,4 +40,6 @@ async def execute(visit: Visit) -> Response:
         outcome = await prompts.find(name).run(form.get("line", ""))
     except Refused as error:
         return JSONResponse({"output": f"(error) {error}", "is_error": True, "address": None})
-    return JSONResponse(outcome._asdict())
+    text = outcome.output.replace("\r\n", "\n").encode(errors="replace")
+    shown = format_data(text, len(text), keep="\n\t") or '""'
+    return JSONResponse(outcome._replace(output=shown)._asdict())
