@@ -254,7 +254,9 @@ def test_no_page_hangs_with_a_node(cluster: Cluster, visitor: Visitor) -> None:
         # At first the console does not know yet, and then it does.
         for _ in range(2):
             assert re.search("no answer|not answer", visitor.read("/keys/value", name="k"))
-            assert "Some keys are missing" in visitor.read("/keys")
+            page = visitor.read("/keys")
+            assert "Some keys are missing" in page
+            assert "is empty" not in page
             assert re.search("no answer|not answer", visitor.read(f"/servers/{master.endpoint}"))
             visitor.wait_for("/", "8,192 slots have no master")
 
