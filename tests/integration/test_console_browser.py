@@ -13,6 +13,7 @@ import pytest
 import redis
 from playwright.sync_api import Browser, Page, expect
 
+from sentrio.cluster.operator.console.pages.formats import quote_key
 from sentrio.testing import free_port_range, scale_timeout
 from tests.conftest import require_newest, require_program
 from tests.consoles import TIMEOUT_SECONDS, running_browser, running_up
@@ -220,7 +221,7 @@ def test_a_hostile_key_is_only_text(page: Page, deployment: Deployment) -> None:
         expect(page.locator(card)).to_contain_text(shown)
     assert page.locator("#injected").count() == 0
     page.goto("/prompt")
-    type_command(page, "KEYS *injected*")
+    type_command(page, f"HKEYS {quote_key(name)}")
     expect(page.locator(".reply")).to_contain_text("<b id=injected>")
     assert page.locator("#injected").count() == 0
     deployment.client.delete(name)
