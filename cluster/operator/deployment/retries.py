@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Final
 
 import trio
@@ -58,22 +59,24 @@ def classify(text: str) -> str:
 class Backoff:
     """Exponential backoff that gives up after ``stall_timeout`` seconds without progress.
 
-    Set ``reason`` before :meth:`wait`. It becomes part of the error message.
+    That time counts from the first failure, since the request that failed may itself have waited
+    longer. Set ``reason`` before :meth:`wait`. It becomes part of the error message.
     """
 
     def __init__(self, stall_timeout: float) -> None:
         self.reason = ""
         self._stall_timeout = stall_timeout
         self._seconds = MIN_BACKOFF_SECONDS
-        self._deadline = trio.current_time() + stall_timeout
+        self._deadline = math.inf
 
     def restart(self) -> None:
         """Reset the delay and the deadline after progress."""
         self._seconds = MIN_BACKOFF_SECONDS
-        self._deadline = trio.current_time() + self._stall_timeout
+        self._deadline = math.inf
 
     async def wait(self) -> None:
         """Wait before the next attempt. Raises Failed after too long without progress."""
+        self._deadline = min(self._deadline, trio.current_time() + self._stall_timeout)
         if trio.current_time() > self._deadline:
             raise Failed(f"No progress for {self._stall_timeout:g} s: {self.reason}")
         self.reason = ""

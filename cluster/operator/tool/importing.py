@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
@@ -211,7 +212,7 @@ class _Import:
                 return
 
     async def _send(self, keys: Sequence[bytes]) -> None:
-        deadline = trio.current_time() + self._options.stall_timeout
+        deadline = math.inf  # from the first failure, as in `Backoff`
         left = list(keys)
         while left:
             sizes = await self._connection.pipeline(["MEMORY", "USAGE", key] for key in left)
@@ -239,6 +240,7 @@ class _Import:
                     left += again
                     reason = why or reason
             if left and reason:
+                deadline = min(deadline, trio.current_time() + self._options.stall_timeout)
                 if trio.current_time() > deadline:
                     raise Failed(reason)
                 await trio.sleep(RETRY_DELAY_SECONDS)

@@ -19,6 +19,7 @@ equal values are merged, unless the operator chooses a side.
 from __future__ import annotations
 
 import contextlib
+import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -500,14 +501,15 @@ async def execute_moves(
     begin = trio.current_time()
     with display.progress(what, len(left), total) as meter:
         atomic = None if options.key_by_key else AtomicMover(pool, display, meter)
-        deadline = trio.current_time() + options.stall_timeout
+        deadline = math.inf  # from the first failure, as in `Backoff`
         while left:
             before = (meter.keys_done, meter.slots_done)
             problems = await Mover(pool, topology, options, display, meter, atomic).move(left)
             if not problems:
                 break
             if (meter.keys_done, meter.slots_done) != before:
-                deadline = trio.current_time() + options.stall_timeout
+                deadline = math.inf
+            deadline = min(deadline, trio.current_time() + options.stall_timeout)
             for problem in dict.fromkeys(problems):
                 display.warn(problem)
             if trio.current_time() > deadline:
