@@ -22,11 +22,14 @@ from sentrio.testing import Cluster, SentinelProcess
 from tests.consoles import running_browser, running_console
 
 TABS: Final = 10
+SETTLE_SECONDS: Final = 2.0  # Chromium keeps two cores busy for a while after opening a window
 # The page records when its list of failovers grows, on the clock that this process has too.
 RECORD_CHANGES: Final = """count => {
     window.shownAt = null;
-    new MutationObserver(() => {
-        if (document.querySelectorAll(".timeline li").length > count) window.shownAt ??= Date.now();
+    new MutationObserver((_, observer) => {
+        if (document.querySelectorAll(".timeline > li").length <= count) return;
+        window.shownAt = Date.now();
+        observer.disconnect();
     }).observe(document.body, {childList: true, subtree: true});
 }"""
 
@@ -40,13 +43,16 @@ RECORD_CHANGES: Final = """count => {
 def run(servers: Servers, shards: int, rounds: int, seconds: float) -> Iterator[Table]:
     """The speed and the cost of the console, for a cluster with three sentinels.
 
-    The overview is timed in Chromium, from the start of the navigation until the whole page has
-    loaded, with an empty cache. A failover is timed from the first `+promoted-slave` or
-    `+switch-master` that any sentinel publishes after `kill -9` of a master, until it is in the
-    page. The nodes' cost is the number of commands that they execute beyond those of the sentinels
-    and the replicas. Times are medians.
+    The overview is timed in a blank tab of Chromium, from the start of the navigation until the
+    whole page has loaded, with an empty cache. A failover is timed from the first `+promoted-slave`
+    or `+switch-master` that any sentinel publishes after `kill -9` of a master, until it is in the
+    page; a negative time means that the console saw the promotion first. The nodes' cost is the
+    number of commands that they execute beyond those of the sentinels and the replicas. Times are
+    medians.
     """
-    with Cluster.of([servers.ours] * 2 * shards, sync_replication=True) as cluster:
+    # With the fixtures' short timeout, the nodes' pings would compete with the browser.
+    default = ("--cluster-node-timeout", "15000")
+    with Cluster.of([servers.ours] * 2 * shards, *default, sync_replication=True) as cluster:
         cluster.form(shards, {shards + n: n for n in range(shards)}).monitor()
         with (
             running_console(cluster[0].endpoint) as (url, pid),
@@ -60,10 +66,9 @@ def run(servers: Servers, shards: int, rounds: int, seconds: float) -> Iterator[
             process.cpu_percent()
             unwatched = _count_commands(cluster, seconds)
             idle = process.cpu_percent()
-            loads = []
-            for _ in range(rounds):
-                with browser.new_context(base_url=url) as context:
-                    loads.append(_time_overview(_open(context, "/"), 2 * shards))
+            with browser.new_context(base_url=url) as context:
+                page = context.new_page()
+                loads = [_time_overview(page, 2 * shards) for _ in range(rounds)]
             rates = []
             with browser.new_context(base_url=url) as context:
                 for tabs in (1, TABS):
@@ -94,6 +99,10 @@ def _open(context: BrowserContext, path: str) -> Page:
 
 
 def _time_overview(page: Page, nodes: int) -> float:
+    page.goto("about:blank")
+    page.context.new_cdp_session(page).send("Network.clearBrowserCache")
+    time.sleep(SETTLE_SECONDS)
+    page.goto("/")
     if page.locator(".shard li").count() != nodes:
         raise RuntimeError("The overview does not show all nodes.")
     return float(page.evaluate("performance.getEntriesByType('navigation')[0].loadEventStart"))
@@ -114,7 +123,7 @@ def _count_commands(cluster: Cluster, seconds: float) -> float:
 def _time_failover(cluster: Cluster, page: Page) -> float:
     """Kill a master. Return the milliseconds from the sentinels' event until the page shows it."""
     page.get_by_role("link", name="Healthy").wait_for()
-    page.evaluate(RECORD_CHANGES, page.locator(".timeline li").count())
+    page.evaluate(RECORD_CHANGES, page.locator(".timeline > li").count())
     announced: list[float] = []
     subscribed = threading.Barrier(len(cluster.sentinels) + 1)
 

@@ -60,7 +60,7 @@ DIRECTIVES: Final = {
 
 
 @benchmark(
-    count_option("--turns", 5, 1, "How often each server gets each kind of request."),
+    count_option("--turns", 11, 1, "How often each server gets each kind of request."),
     count_option("--turn-ms", 20, 1, "Approximate length of a turn."),
     count_option("--cache-reads", 600_000, 10_000, "Reads of the full cache."),
     count_option("--elements", 300_000, 5_000, "Size of the collections in large writes."),
