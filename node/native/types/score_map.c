@@ -125,6 +125,19 @@ score_map_get(Buckets *self, PyObject *member)
 }
 
 static PyObject *
+score_map_prefetch(Buckets *self, PyObject *members)
+{
+    if (!PyList_Check(members))
+        return PyErr_Format(PyExc_TypeError, "expected a list of members");
+    for (Py_ssize_t at = 0; at < PyList_GET_SIZE(members); at++) {
+        PyObject *member = PyList_GET_ITEM(members, at);
+        if (PyBytes_CheckExact(member))
+            PREFETCH(*buckets_slot(self, buckets_index(self, PyObject_Hash(member))));
+    }
+    Py_RETURN_NONE;
+}
+
+static PyObject *
 score_map_put(Buckets *self, PyObject *const *args, Py_ssize_t nargs)
 {
     double score;
@@ -194,6 +207,7 @@ score_map_dealloc(Buckets *self)
 
 static PyMethodDef score_map_methods[] = {
     PY_METHOD("get", score_map_get, METH_O),
+    PY_METHOD("prefetch", score_map_prefetch, METH_O),
     PY_METHOD("put", score_map_put, METH_FASTCALL),
     PY_METHOD("fill", score_map_fill, METH_O),
     PY_METHOD("delete", score_map_delete, METH_O),

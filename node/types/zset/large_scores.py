@@ -7,10 +7,11 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Iterator
+from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.types.zset import ranking, score_map
-from sentrio.node.types.zset.ranking import UPDATED, Entry, iterate_entries, make_ranking
+from sentrio.node.types.zset.ranking import CHUNK_SIZE, UPDATED, Entry, make_ranking
 from sentrio.node.types.zset.score_map import make_score_map
 
 if TYPE_CHECKING:
@@ -68,11 +69,15 @@ class LargeScores:
         return self.map.get(member)
 
     def items(self) -> Iterator[tuple[bytes, float]]:
-        return ((member, score) for score, member in iterate_entries(self.ranking))
+        return chain.from_iterable(map(self._list_chunk, range(0, len(self), CHUNK_SIZE)))
+
+    def _list_chunk(self, start: int) -> Iterator[tuple[bytes, float]]:
+        stop = start + CHUNK_SIZE
+        scores = array("d", self.packed_scores(start, stop))
+        return zip(self.members(start, stop), scores, strict=True)
 
     def as_dict(self) -> dict[bytes, float]:
-        scores = array("d", self.packed_scores(0, len(self)))
-        return dict(zip(self.members(0, len(self)), scores, strict=True))
+        return dict(self.items())
 
     # Changes.
 

@@ -7,7 +7,7 @@ smallest input, which also determines the order in which scores are added.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from itertools import filterfalse, islice, repeat
+from itertools import chain, filterfalse, islice, repeat
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
@@ -46,6 +46,9 @@ INTERSECTION: Final = 1
 DIFFERENCE: Final = 2
 CARDINALITY: Final = 3
 
+PREFETCHED_MEMBERS: Final = 64
+_get_member: Final = itemgetter(0)
+
 
 class Operand:
     """An input: a set, a sorted set or None (a missing key), with its weight.
@@ -75,7 +78,7 @@ class Operand:
         """Iterate over the members, in no particular order."""
         value = self.value
         if isinstance(value, SortedSet):
-            return map(itemgetter(0), value.items())
+            return map(_get_member, value.items())
         return iter(()) if value is None else iter(value)
 
     def as_dict(self) -> dict[bytes, float]:
@@ -181,6 +184,8 @@ class SetOperation:
             value.scores if isinstance(value, SortedSet) and not source.ignores_scores else None
         )
         members = source.members
+        if isinstance(others, LargeScores):
+            items = chain.from_iterable(_prefetch_chunks(iter(items), others))
         common: dict[bytes, float] = {}
         for member, score in items:
             if others is None:
@@ -246,6 +251,15 @@ class SetOperation:
         if kind == UNION:
             return self.union()
         return self.intersect() if kind == INTERSECTION else self.subtract()
+
+
+def _prefetch_chunks(
+    items: Iterator[tuple[bytes, float]], scores: LargeScores
+) -> Iterator[list[tuple[bytes, float]]]:
+    """Yield the items in chunks, each after preparing to look up its members in ``scores``."""
+    while chunk := list(islice(items, PREFETCHED_MEMBERS)):
+        scores.map.prefetch(list(map(_get_member, chunk)))
+        yield chunk
 
 
 def _find_operand(ctx: Session, name: bytes) -> Operand:

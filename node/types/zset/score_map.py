@@ -57,6 +57,9 @@ class PlainScoreMap:
         score: float = SCORE.unpack(text)[0]
         return score
 
+    def prefetch(self, members: list[bytes], /) -> None:
+        """Prepare for looking up these members. In C, that lets their cache misses overlap."""
+
     def put(self, score: float, member: bytes, /) -> None:
         """Set the score of a member, new or not."""
         self._fields.put(member, SCORE.pack(score), False)
