@@ -297,7 +297,8 @@ def test_other_sites_get_nothing(cluster: Cluster, visitor: Visitor) -> None:
     fields = {"name": "x", "line": "SET k forged", "target": cluster[0].endpoint}
     port = visitor.base_url.port
     for origin in ("http://shop.example", f"http://127.0.0.1:{port}0", "null", ""):
-        assert visitor.post("/prompt", data=fields, headers={"origin": origin}).status_code == 403
+        response = visitor.post("/prompt", data=fields, headers={"origin": origin})
+        assert (response.status_code, response.headers["connection"]) == (403, "close")
     rebound = {"host": f"shop.example:{port}", "origin": f"http://shop.example:{port}"}
     assert visitor.get("/", headers=rebound).status_code == 403
     assert visitor.post("/prompt", data=fields, headers=rebound).status_code == 403

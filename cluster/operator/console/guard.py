@@ -53,6 +53,10 @@ class Guard:
                 headers.update(RESPONSE_HEADERS)
                 is_static = scope["path"].startswith("/static/")
                 headers["cache-control"] = "no-cache" if is_static else "no-store"
+                if scope["method"] not in ("GET", "HEAD"):
+                    # The server hangs up if a response precedes the request's body. Unless it says
+                    # so, the client's next request may be lost on that connection.
+                    headers["connection"] = "close"
             await send(message)
 
         refusal = self._check(scope["method"], Headers(scope=scope))
