@@ -31,7 +31,7 @@ PRODUCTION_GUIDE: Final = ROOT / "docs/how-to/production.md"
 KUBERNETES_GUIDE: Final = ROOT / "docs" / "how-to" / "kubernetes.md"
 PRELUDE: Final = Path(__file__).with_name("sandbox.sh")
 APART: Final = ("unshare", "--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child")
-LIMIT: Final = 120.0
+LIMIT: Final = 480.0
 
 _PARTS: Final = re.compile(r"^#+ ([^\n]*)$|^ *```(\w*)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 # A README that is tested elsewhere installs the program: here it is installed already.

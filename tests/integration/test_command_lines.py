@@ -8,9 +8,11 @@ from typing import Final
 
 import pytest
 
+from sentrio.testing import scale_timeout
 from tests.conftest import require_program
 from tests.pages import (
     KUBERNETES_GUIDE,
+    LIMIT,
     PAGES,
     PRELUDE,
     PRODUCTION_GUIDE,
@@ -165,6 +167,7 @@ def _sandbox() -> None:
         pytest.skip(obstacle)
 
 
+@pytest.mark.timeout(scale_timeout(LIMIT + 30))
 @pytest.mark.parametrize(
     "pages",
     [long(pages) if pages[0] in REPETITIVE else pages for pages in list_groups()],
