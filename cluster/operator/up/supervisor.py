@@ -148,7 +148,7 @@ class ClusterSupervisor:
         for console in self._consoles:
             if console.poll() and not self.stopping:
                 self.log(f"The console has ended ({console.ended}). Its log: {console.tail()}")
-        # Whoever has asked for a node's end may want to start it again.
+        # Keep running if a node was stopped on request, since the user may start it again.
         if self.nodes and all(node.ended and not node.is_dismissed for node in self.nodes):
             self._all_nodes_exited.set()
 
