@@ -81,6 +81,20 @@ CORE = [
     "sentrio/node/keyspace/*.py",
     "sentrio/node/lua/conversion.py",
     "sentrio/node/migration/key_transfer.py",
+    "sentrio/node/module_api/changes.py",
+    "sentrio/node/module_api/context.py",
+    "sentrio/node/module_api/database_view.py",
+    "sentrio/node/module_api/handler.py",
+    "sentrio/node/module_api/invocation.py",
+    "sentrio/node/module_api/parser.py",
+    "sentrio/node/module_api/replies.py",
+    "sentrio/node/module_api/value_type.py",
+    "sentrio/node/modules/json/path/evaluation.py",
+    "sentrio/node/modules/json/path/filters.py",
+    "sentrio/node/modules/json/path/query.py",
+    "sentrio/node/modules/json/path/selectors.py",
+    "sentrio/node/modules/json/scanner.py",
+    "sentrio/node/modules/json/tree.py",
     "sentrio/node/persistence/aof_parser.py",
     "sentrio/node/persistence/aof_replay.py",
     "sentrio/node/persistence/aof_writer.py",
@@ -147,6 +161,7 @@ HOT = (
     "node/engine/propagation",
     "node/engine/reply_marks",
     "node/keyspace/",
+    "node/module_api/",
     "node/protocol/number",
     "node/protocol/replies",
     "node/protocol/resp",
@@ -170,6 +185,8 @@ HOT = (
     "node/types/zset/large_scores",
     "node/types/zset/value",
 )
+# Loops over single bytes. Compiled alone and with all optimizations, they are twice as fast.
+KERNELS = ("node/modules/json/scanner",)
 # The other modules of common commands. They get enough optimization to inline Python's macros.
 WARM = (
     "cluster/mode/routing",
@@ -177,6 +194,7 @@ WARM = (
     "cluster/operator/tool/backup/",
     "node/engine/",
     "node/lua/",
+    "node/modules/",
     "node/replication/backlog",
     "node/replication/feed",
     "node/scripting/",
@@ -351,16 +369,20 @@ class ParallelBuild(build_ext):
 
         jobs = [(source, ["-O3"]) for source in ext.sources]
         if ext.name == LIBRARY:
-            hot, warm, cold = [], [], []
+            kernels, hot, warm, cold = [], [], [], []
             for source in ext.sources:
                 # mypyc writes node/engine/engine.py to __native_sentrio___node___engine___engine.c.
                 # The other files are its runtime library, which is hot.
                 _, is_module, name = source.replace("___", "/").partition("__native_sentrio/")
+                if name.startswith(KERNELS):
+                    kernels.append(source)
+                    continue
                 is_hot = not is_module or name.startswith(HOT)
                 (hot if is_hot else warm if name.startswith(WARM) else cold).append(source)
             macros = subprocess.check_output([*find_compiler(), "-dM", "-E", "-x", "c", os.devnull])
             fast = FAST if b"__clang__" in macros else FAST_GCC
             jobs = [(path, fast) for path in bundle(hot, "hot")]
+            jobs += [(path, [*COMMON, "-O3"]) for path in kernels]
             jobs += [(path, MODERATE) for path in bundle(warm, "warm")]
             jobs += [(path, QUICK) for path in bundle(cold, "cold")]
             jobs.append((str(NATIVE / "core/calls.c"), [*DIRECT_CALLS, f"-I{NATIVE}", "-O2"]))

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from bench.pinger import Waiter, measure
-from sentrio.cluster.machine.slots import key_slot
+from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import ServerProcess
 from tests.wire import Client, Error
 

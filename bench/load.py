@@ -8,7 +8,6 @@ each use one core: on a machine with a single core the figures mean little.
 
 from __future__ import annotations
 
-import csv
 import statistics
 import subprocess
 import time
@@ -213,7 +212,9 @@ def _benchmark(
     lines = [line for line in done.stdout.splitlines() if line.startswith('"')]
     if done.returncode != 0 or len(lines) != 2:
         raise RuntimeError(f"redis-benchmark failed: {done.stdout}{done.stderr}")
-    return next(csv.DictReader(lines))
+    # The first column repeats the request, and its quotes are not escaped.
+    names = lines[0].strip('"').split('","')
+    return dict(zip(names, lines[1].strip('"').rsplit('","', len(names) - 1), strict=True))
 
 
 def measure(

@@ -42,7 +42,7 @@ from bench.results import (
     min_ratio,
 )
 from bench.rounds import measure_medians, run_rounds
-from sentrio.cluster.machine.slots import key_slot
+from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster, RouterProcess, ServerProcess, free_port, wait_until
 from tests.wire import Client, encode
 

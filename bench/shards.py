@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.cluster.machine.slots import key_slot
-from sentrio.node.protocol.slots import SLOTS
+from sentrio.node.protocol.slots import SLOTS, key_slot
 from sentrio.testing import SENTINEL, Cluster, Sentinels
 
 TIMEOUT: Final = 120.0  # s; nodes that start at the same time share the cores

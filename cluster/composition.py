@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from sentrio.cluster.mode.commands.changes import ClusterCommands
 from sentrio.cluster.mode.commands.completions import CompletionCommands
 from sentrio.cluster.mode.commands.debugging import BusDebugging
+from sentrio.cluster.mode.commands.modules import ModuleCommands
 from sentrio.cluster.mode.commands.queries import ClusterQueries
 from sentrio.cluster.mode.commands.slot_imports import SlotImportCommands
 from sentrio.cluster.mode.commands.slot_moves import SlotMoveCommands
@@ -59,4 +60,5 @@ def install_cluster(server: Server, node: NodeComponents) -> list[Component]:
         SettingsCommand(engine, None),
         RouterRegistry(engine, None),
         TransactionCommands(engine, None),
+        ModuleCommands(engine, None),
     ]

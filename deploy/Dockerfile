@@ -34,7 +34,7 @@ RUN set -eux; \
     else \
         pip wheel --no-deps --wheel-dir /wheel .; \
     fi; \
-    pip install /wheel/*.whl; \
+    pip install "$(echo /wheel/*.whl)[search]"; \
     pip uninstall -y pip; \
     find /opt/sentrio -name __pycache__ -prune -exec rm -rf {} +; \
     /opt/sentrio/bin/python -m compileall -q /opt/sentrio/lib; \

@@ -16,6 +16,10 @@ from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
 from sentrio.node.keyspace.data_type import DataType
 from sentrio.node.migration.migration import Migration
+from sentrio.node.module_api import Module
+from sentrio.node.module_api.component import Modules
+from sentrio.node.modules.json.declaration import module as json_module
+from sentrio.node.modules.search.declaration import module as search_module
 from sentrio.node.persistence import dump
 from sentrio.node.persistence.aof import AppendOnlyFile
 from sentrio.node.persistence.child import ForkChild
@@ -28,7 +32,6 @@ from sentrio.node.scripting.functions import Functions
 from sentrio.node.scripting.scripts import Scripts
 from sentrio.node.server.server import Server
 from sentrio.node.services.access.commands import AccessControl
-from sentrio.node.services.admin import modules
 from sentrio.node.services.admin.certificates import CertificateRenewal
 from sentrio.node.services.admin.configuration import Configuration
 from sentrio.node.services.admin.introspection import Introspection
@@ -75,8 +78,11 @@ DATA_TYPES: Final[Sequence[DataType]] = (
     ZSET_TYPE,
     STREAM_TYPE,
 )
+BUNDLED_MODULES: Final[Sequence[Module]] = (json_module, search_module)
 # The commands for keys of any type.
 KEY_GROUPS: Final[Sequence[Group]] = (commands.GROUP, dump.GROUP, expiry_commands.GROUP, sort.GROUP)
+# All built-in commands that work on data.
+DATA_GROUPS: Final = (*(group for each in DATA_TYPES for group in each.groups), *KEY_GROUPS)
 
 
 class NodeComponents(NamedTuple):
@@ -88,17 +94,13 @@ class NodeComponents(NamedTuple):
     functions: Functions
     loading: Loading
     migration: Migration
+    modules: Modules
     pause: Pause
     pubsub: PubSub
     replication: Replication
     scripts: Scripts
     telemetry: Telemetry
     tracking: Tracking
-
-
-def list_data_groups(types: Sequence[DataType]) -> list[Group]:
-    """Return all commands that work on data, for a server with these types."""
-    return [*(group for data_type in types for group in data_type.groups), *KEY_GROUPS]
 
 
 def compose(
@@ -111,7 +113,6 @@ def compose(
     make_child: Callable[[Server], ForkChild] = ForkChild,
     seed: int | None = None,
     exit_process: Callable[[int], object] = os._exit,
-    types: Sequence[DataType] = DATA_TYPES,
     start_read_child: StartChild = ForkedReadChild,
 ) -> Server:
     """Return a server with everything that a data node has. Raises ConfigFileError.
@@ -121,18 +122,17 @@ def compose(
     """
 
     def build(server: Server) -> list[Component]:
-        for group in (*list_data_groups(types), modules.GROUP):
+        for group in DATA_GROUPS:
             server.engine.table.install(group)
-        components, node = _make_components(server, types, make_child(server), exit_process)
+        components, node = _make_components(server, make_child(server), exit_process)
         components.append(SlowReads(server, start_read_child))
         return components if extend is None else [*components, *extend(server, node)]
 
-    return Server(config, log, clock, network, build, files, seed, types)
+    return Server(config, log, clock, network, build, files, seed, DATA_TYPES)
 
 
 def _make_components(
     server: Server,
-    types: Sequence[DataType],
     child: ForkChild,
     exit_process: Callable[[int], object],
 ) -> tuple[list[Component], NodeComponents]:
@@ -146,8 +146,9 @@ def _make_components(
     role = Role()
     history = History(lambda: b"%040x" % random.getrandbits(160))
 
+    modules = Modules(server, BUNDLED_MODULES)
     housekeeping = [Expiration(server), LazyFree(server), Eviction(server)]
-    defragmentation = Defragmentation(server, types)
+    defragmentation = Defragmentation(server, DATA_TYPES)
     connections = Connections(server, mode, lambda: b"replica" if role.is_replica else b"master")
     access = AccessControl(server, connections)
     tracking = Tracking(server)
@@ -176,6 +177,9 @@ def _make_components(
 
     components = [
         Information(server, mode, count_replicated=replication.count_bytes),
+        modules,
+        modules.background,
+        modules.coroutines,
         *housekeeping,
         defragmentation,
         PageRelease(server),
@@ -200,7 +204,7 @@ def _make_components(
         migration,
         telemetry,
         scripts,
-        *(make(server.engine) for data_type in types for make in data_type.components),
+        *(make(server.engine) for data_type in DATA_TYPES for make in data_type.components),
         functions,
         child,
         snapshots,
@@ -217,6 +221,7 @@ def _make_components(
         functions,
         loading,
         migration,
+        modules,
         pause,
         pubsub,
         replication,

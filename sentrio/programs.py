@@ -15,7 +15,7 @@ from typing import Final
 import trio
 
 from sentrio.cluster.composition import install_cluster
-from sentrio.node.composition import DATA_TYPES, compose
+from sentrio.node.composition import compose
 from sentrio.node.config import (
     Config,
     ConfigError,
@@ -26,7 +26,6 @@ from sentrio.node.config import (
 )
 from sentrio.node.config.syntax import SENTINEL_FLAG
 from sentrio.node.engine.component import find_component
-from sentrio.node.keyspace.data_type import DataType
 from sentrio.node.persistence.child import KIND_REWRITE, KIND_SLOTS, KIND_SNAPSHOT, ForkChild
 from sentrio.node.replication.replication import Replication
 from sentrio.node.server import process
@@ -93,14 +92,14 @@ class Program:
         self.mode = mode
 
 
-def run_node(arguments: Sequence[str], types: Sequence[DataType] = DATA_TYPES) -> int:
+def run_node(arguments: Sequence[str]) -> int:
     """Run `sentrio node` and return its exit code. With `--sentinel` it is a sentinel."""
     is_sentinel = SENTINEL_FLAG in map(os.fsencode, arguments)
-    return run_program(describe_sentinel() if is_sentinel else describe_node(types), arguments)
+    return run_program(describe_sentinel() if is_sentinel else describe_node(), arguments)
 
 
-def describe_node(types: Sequence[DataType]) -> Program:
-    """Return the program of a data node that has these types."""
+def describe_node() -> Program:
+    """Return the program of a data node."""
     return Program(
         "node",
         "server",
@@ -108,7 +107,7 @@ def describe_node(types: Sequence[DataType]) -> Program:
         lambda config: None,
         refuse_statement,
         lambda config, log, clock, network, files: compose(
-            config, log, clock, network, install_cluster, files, types=types
+            config, log, clock, network, install_cluster, files
         ),
         lambda config: "cluster" if config.boolean("cluster-enabled") else "standalone",
     )
@@ -128,7 +127,7 @@ def describe_sentinel() -> Program:
         "sentinel",
         ROLE_SENTINEL,
         composition.set_defaults,
-        refuse_unsafe,
+        refuse_modules,
         composition.compose,
         lambda config: "sentinel",
     )
@@ -245,13 +244,12 @@ def refuse_statement(statement: Statement) -> None:
     """Reject statements that a data node does not support. Raises ConfigError."""
     if statement.name == "sentinel":
         raise ConfigError("sentinel directive while not in sentinel mode")
-    refuse_unsafe(statement)
 
 
-def refuse_unsafe(statement: Statement) -> None:
-    """Reject statements that no server here supports. Raises ConfigError."""
+def refuse_modules(statement: Statement) -> None:
+    """Reject statements that a sentinel does not support. Raises ConfigError."""
     if statement.name == "loadmodule":
-        raise ConfigError("Modules are not supported")
+        raise ConfigError("A sentinel cannot load modules. Load them on the nodes.")
 
 
 def open_log(config: Config, clock: Clock) -> Log:
@@ -319,6 +317,8 @@ def serve(
             log.notice("Ready to accept connections unix")
         supervisor.ready()
 
+    # Importing numpy, as search does, would start a thread for each core in a process that forks.
+    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     tune_collector()
     code = trio.run(run_server, server, initialized, ready)
     if code == 0:

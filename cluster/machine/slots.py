@@ -1,41 +1,15 @@
-"""Hash slots: the slot of a key, and ranges of slots as replies contain them.
-
-A slot is the CRC16 (XMODEM) of the key modulo 16384. If the key has a hash tag, a non-empty text
-between its first ``{`` and the next ``}``, only the tag is hashed. (The cluster specification of
-Redis, "Key distribution model" and "Hash tags".)
-"""
+"""Hash slots: the slot of a pattern, a tag for each, and ranges of them as replies contain them."""
 
 from __future__ import annotations
 
 import re
 from binascii import crc_hqx
-from collections.abc import Callable
 from typing import Final
 
-from sentrio.node.protocol.resp import choose_version, encode
-from sentrio.node.protocol.slots import SLOTS
+from sentrio.node.protocol.resp import encode
+from sentrio.node.protocol.slots import SLOTS, key_slot
 
 _WILDCARD: Final = re.compile(rb"[*?[\\]")
-
-
-def compute_slot(key: bytes) -> int:
-    """Return the slot of a key. This is the pure Python fallback of `key_slot`.
-
-    >>> compute_slot(b"foo")
-    12182
-    >>> compute_slot(b"{foo}:bar")
-    12182
-    """
-    opening = key.find(b"{")
-    if opening >= 0:
-        closing = key.find(b"}", opening + 1)
-        if closing > opening + 1:
-            key = key[opening + 1 : closing]
-    return crc_hqx(key, 0) & (SLOTS - 1)
-
-
-key_slot: Final[Callable[[bytes], int]] = choose_version("key_slot", compute_slot)
-"""Return the slot of a key."""
 
 
 def pattern_slot(pattern: bytes) -> int | None:

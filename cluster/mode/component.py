@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sentrio.cluster.machine.machine import TICKS_PER_SECOND, ClusterDriver, Machine, Settings
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.state import (
     MASTER,
     MYSELF,
@@ -44,6 +43,7 @@ from sentrio.node.engine.information import Fields, Section
 from sentrio.node.keyspace.listing import index_keys
 from sentrio.node.protocol.client_addresses import ClientAddresses, parse_routes
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET, MAX_PORT
+from sentrio.node.protocol.slots import key_slot
 from sentrio.node.server.barriers import BARRIER_STATE_FILE
 from sentrio.node.server.server import ShutdownRefused, ShutdownRequest
 from sentrio.node.services.clients.pause import BY_FAILOVER, PAUSE_WRITE
@@ -104,6 +104,7 @@ class ClusterMode(Component, ClusterDriver):
         self._replication = node.replication
         self._replication.role.clustered = True
         self.sync = node.replication.sync
+        self.metadata = node.modules.metadata
         self._pause = node.pause
         self._pubsub = node.pubsub
         self._invalidations = node.tracking.invalidations

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from sentrio.cluster.mode.commands.changes import ClusterCommands
 from sentrio.cluster.mode.commands.completions import CompletionCommands
 from sentrio.cluster.mode.commands.debugging import BusDebugging
+from sentrio.cluster.mode.commands.modules import ModuleCommands
 from sentrio.cluster.mode.commands.queries import ENDPOINTS, ClusterQueries
 from sentrio.cluster.mode.commands.slot_imports import SlotImportCommands
 from sentrio.cluster.mode.commands.slot_moves import SlotMoveCommands
@@ -19,6 +20,7 @@ from sentrio.cluster.mode.component import ClusterMode
 from sentrio.cluster.mode.held_messages import HeldMessages
 from sentrio.cluster.mode.migration.other_databases import OtherDatabases
 from sentrio.cluster.mode.migration.sent_keys import SentKeys
+from sentrio.cluster.mode.modules.component import ClusterShards
 from sentrio.cluster.mode.node_view import NodeView
 from sentrio.cluster.mode.sharing.routers import RouterRegistry
 from sentrio.cluster.mode.sharing.settings import SettingsCommand, SharedSettings
@@ -71,6 +73,7 @@ def install_mode(
     node.telemetry.fields.append(queries.collect_info)
     migration = cluster.migration
     completions = CompletionLog(cluster)
+    shards = ClusterShards(server, cluster, node.modules)
     return [
         cluster,
         migration,
@@ -90,5 +93,7 @@ def install_mode(
         SettingsCommand(engine, cluster),
         RouterRegistry(engine, cluster),
         TransactionCommands(engine, cluster),
+        shards,
+        ModuleCommands(engine, shards),
         *extra,
     ]

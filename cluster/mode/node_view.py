@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.mode.endpoints import find_internal_address
+from sentrio.node.protocol.slots import key_slot
 
 if TYPE_CHECKING:
     from sentrio.cluster.mode.component import ClusterMode

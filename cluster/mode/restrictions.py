@@ -9,12 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.machine.slots import key_slot, pattern_slot
+from sentrio.cluster.machine.slots import pattern_slot
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import Reply, ReplyError
+from sentrio.node.protocol.slots import key_slot
 
 if TYPE_CHECKING:
     from sentrio.node.engine.engine import Engine

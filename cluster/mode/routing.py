@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.state import ClusterNode, State, slot_bits
 from sentrio.cluster.mode.endpoints import ENDPOINT_IP, find_audience, find_host_and_port
 from sentrio.node.engine.command import MOVABLEKEYS, READONLY, WRITE, Command
@@ -26,6 +25,7 @@ from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import Encoded, Error, Reply, encode_error
+from sentrio.node.protocol.slots import key_slot
 
 # How the redirector finds the keys of a command.
 NO_KEYS: Final = 0

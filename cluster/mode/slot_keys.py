@@ -10,12 +10,11 @@ from collections.abc import Callable, Iterable
 from functools import cache
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.state import State, slot_bits
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_index import KeyIndex
 from sentrio.node.keyspace.key_table import entry_memory
-from sentrio.node.protocol.slots import SLOTS, find_ranges, iterate_slots
+from sentrio.node.protocol.slots import SLOTS, find_ranges, iterate_slots, key_slot
 
 if TYPE_CHECKING:
     from sentrio.node.native.key_table import Entry

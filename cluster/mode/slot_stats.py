@@ -8,13 +8,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.mode.routing import Redirector
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.meter import array_head_size, request_size
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.keyspace import Keyspace
-from sentrio.node.protocol.slots import SLOTS, iterate_slots
+from sentrio.node.protocol.slots import SLOTS, iterate_slots, key_slot
 
 MULTI_EXEC_BYTES: Final = 29  # of the requests MULTI and EXEC
 SELECT_HEAD: Final = b"*2\r\n$6\r\nSELECT\r\n"

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.transactions.steps import Execution, Plan, reply_with
 from sentrio.cluster.router.cross_slot.elements import LIST_MOVES, find_ready
 from sentrio.cluster.router.cross_slot.planner import lock_keys
@@ -27,7 +26,7 @@ from sentrio.cluster.router.guard import MULTI_SLOT, NO_SLOT, Client, RouterGuar
 from sentrio.cluster.router.merging import merge_logical_and
 from sentrio.cluster.router.upstream import NOT_EXECUTED, Callback, Identity, Pool, RequestGroup
 from sentrio.node.engine.arguments import timeout_ms
-from sentrio.node.engine.command import BLOCKING, WRITE, Command
+from sentrio.node.engine.command import BLOCKING, READONLY, WRITE, Command
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.replies import ERROR
@@ -40,6 +39,7 @@ from sentrio.node.protocol.resp import (
     ReplyError,
     encode,
 )
+from sentrio.node.protocol.slots import key_slot
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -121,6 +121,16 @@ class BlockingRouter:
         if slot == MULTI_SLOT:
             return self._wait_for_several(client, command, argv, timeout / 1000)
         self._wait_for_one(client, command, argv, slot, timeout)
+        return NO_REPLY
+
+    def forward_alone(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
+        """Route a module's command without keys, which may use any key and wait for all shards."""
+        if self._guard.fence(client, command, argv, False):
+            is_read = bool(command.flags & READONLY)
+            request = self._dispatcher.make(argv, client.home_slot, is_read, client)
+            request.any_node = True
+            request.batch, request.index = client.add()
+            self._dispatcher.send(self._borrow(client), request)
         return NO_REPLY
 
     # Keys in one slot.

@@ -9,17 +9,18 @@ from sentrio.cluster.router import cluster_commands
 from sentrio.cluster.router.clients import RouterClients
 from sentrio.cluster.router.directives import read_seeds, refuse_ignored
 from sentrio.cluster.router.router import Router
-from sentrio.node.composition import DATA_TYPES, list_data_groups
+from sentrio.node.composition import BUNDLED_MODULES, DATA_GROUPS
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.guards import STAGE_ROUTE, STAGE_ROUTER_PAUSE
 from sentrio.node.migration import migration
+from sentrio.node.module_api.component import Modules
 from sentrio.node.persistence import aof, snapshots
 from sentrio.node.replication import acknowledgements, failover, master_side, replication
 from sentrio.node.scripting import functions, scripts
 from sentrio.node.server.server import Server
 from sentrio.node.services import pubsub
 from sentrio.node.services.access import commands as acl
-from sentrio.node.services.admin import configuration, modules
+from sentrio.node.services.admin import configuration
 from sentrio.node.services.admin.certificates import CertificateRenewal
 from sentrio.node.services.admin.introspection import Introspection
 from sentrio.node.services.admin.server_commands import ServerCommands
@@ -43,7 +44,7 @@ if TYPE_CHECKING:
 
 # Commands that the nodes execute. The router has their declarations only.
 REMOTE: Final[Sequence[Group]] = (
-    *list_data_groups(DATA_TYPES),
+    *DATA_GROUPS,
     acl.GROUP,
     cluster_commands.GROUP,
     configuration.GROUP,
@@ -51,7 +52,6 @@ REMOTE: Final[Sequence[Group]] = (
     hotkeys.GROUP,
     latency.GROUP,
     memory.GROUP,
-    modules.GROUP,
     monitor.GROUP,
     pubsub.GROUP,
     slowlog.GROUP,
@@ -83,6 +83,7 @@ def compose(
         connections = Connections(server, "standalone", lambda: b"master")
         components = [
             Information(server, "standalone"),
+            Modules(server, BUNDLED_MODULES, runs=False),
             connections,
             RouterClients(server),
             Tracking(server),

@@ -19,12 +19,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.encoded import read_items, read_number, read_text, write_items
 from sentrio.cluster.router.upstream import Callback, RequestGroup
 from sentrio.node.engine.options import scan_cursor
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, Reply, ReplyError, encode
+from sentrio.node.protocol.slots import key_slot
 
 if TYPE_CHECKING:
     from sentrio.cluster.router.dispatcher import Dispatcher

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import mypyc_attr
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.mode.routing import CHANNELS, FIRST, NO_KEYS, find_kind
 from sentrio.cluster.router.dispatcher import Dispatcher
 from sentrio.cluster.router.ordering import claim_keys
@@ -26,11 +25,18 @@ from sentrio.cluster.router.upstream import (
 )
 from sentrio.node.engine.admission import NEVER_QUEUED, SUBSCRIBED_ALLOWED
 from sentrio.node.engine.blocking import Wait
-from sentrio.node.engine.command import BLOCKING, NO_MANDATORY_KEYS, PUBSUB, READONLY, Command
+from sentrio.node.engine.command import (
+    BLOCKING,
+    MODULE,
+    NO_MANDATORY_KEYS,
+    PUBSUB,
+    READONLY,
+    Command,
+)
 from sentrio.node.engine.proxies import RESERVED_NAME, ROUTER_NAME
 from sentrio.node.engine.session import GATE_MULTI, GATE_NO_TOUCH, GATE_SUBSCRIBED, Session
 from sentrio.node.protocol.resp import NO_REPLY, QUEUED, Error, Reply
-from sentrio.node.protocol.slots import SLOTS
+from sentrio.node.protocol.slots import SLOTS, key_slot
 from sentrio.node.server.connection import Connection
 
 if TYPE_CHECKING:
@@ -65,6 +71,8 @@ UNSHAREABLE: Final = frozenset(
         *(b"cluster|set-config-epoch", b"cluster|syncslots", b"cluster|completions"),
         *(b"cluster|transaction", b"cluster|transaction_ro", b"cluster|transaction_forget"),
         *(b"cluster|transaction_status", b"cluster|router_announce"),
+        *(b"module|load", b"module|loadex", b"module|unload", b"module|restore"),
+        *(b"cluster|module", b"cluster|module_ro"),
     )
 )
 
@@ -345,6 +353,8 @@ class RouterGuard:
             return self._parts.cross_slot.route(client, command, argv)
         if slot == NO_SLOT and _is_broadcast(command):
             return self._parts.broadcasting.broadcast(client, command, argv)
+        if slot == NO_SLOT and command.flags & MODULE:
+            return self._parts.waiting.forward_alone(client, command, argv)
         return self.route_to_slot(client, command, argv, slot)
 
     def _must_follow(self, client: Client, command: Command, argv: list[bytes]) -> bool:

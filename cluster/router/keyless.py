@@ -5,7 +5,6 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router import cluster_commands
 from sentrio.cluster.router.guard import NO_SLOT
 from sentrio.node.client.address import Address
@@ -13,7 +12,7 @@ from sentrio.node.config.router import concerns_routing
 from sentrio.node.engine.component import find_component
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply, Verbatim
-from sentrio.node.protocol.slots import SLOTS
+from sentrio.node.protocol.slots import SLOTS, key_slot
 from sentrio.node.services.diagnostics.info import Information
 
 if TYPE_CHECKING:

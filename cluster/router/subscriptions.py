@@ -13,7 +13,6 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.dispatcher import SKIPPED
 from sentrio.cluster.router.duplicates import Duplicates
 from sentrio.cluster.router.encoded import read_items, read_text
@@ -29,6 +28,7 @@ from sentrio.cluster.router.upstream import (
 from sentrio.node.engine.session import GATE_SUBSCRIBED
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, Encoded, Reply
+from sentrio.node.protocol.slots import key_slot
 from sentrio.node.services.pubsub import (
     answer,
     begin_subscription,

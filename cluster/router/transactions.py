@@ -12,7 +12,6 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.transactions.steps import (
     WATCH_CHECK,
     Execution,
@@ -48,6 +47,7 @@ from sentrio.node.protocol.resp import (
     encode,
     encode_error,
 )
+from sentrio.node.protocol.slots import key_slot
 
 if TYPE_CHECKING:
     from sentrio.cluster.router.broadcasting import Broadcasting

@@ -57,6 +57,8 @@ compared with Redis 7.0 for every command that version has.
 
 _TITLES: Final = {
     **{group: title for each in DATA_TYPES for group, title in each.titles.items()},
+    "json": "JSON",
+    "search": "Search",
     "generic": "Keys of any type",
     "pubsub": "Publish and subscribe",
     "transactions": "Transactions",

@@ -9,7 +9,7 @@ from typing import Final
 
 from docs.pages.commands import installed_commands
 from docs.pages.markdown import format_table
-from tests.applications.catalogue import TITLES, Application, list_uses
+from tests.applications.catalogue import SEARCH, TITLES, Application, list_uses
 
 NAME: Final = "reference/compatibility.md"
 
@@ -26,7 +26,8 @@ tested.
 
 Behind a router, they need only a plain URL and no hash tags. With synchronous replication, Celery,
 RQ, Dramatiq and BullMQ run each job exactly once while masters are being killed, and Django loses
-no sessions.
+no sessions. The libraries that need [JSON](json.md) and [search](search.md) also run across a
+killed master. Their tests check fixed results, since the reference servers lack those modules.
 
 Dramatiq and BullMQ compute key names inside their scripts, so the router executes those scripts
 itself, at the cost of one round trip per command. With `namespace="{dramatiq}"` or
@@ -51,12 +52,15 @@ ioredis 6.2 and iovalkey 0.4 do not know Valkey's `DELIFEQ` command, and send it
 def _row(application: Application, texts: Sequence[str], commands: Container[str]) -> Sequence[str]:
     missing = [TITLES[name] for name in application.needs if name.lower() not in commands]
     works = f"not yet, needs {' and '.join(missing)}" if missing else "works"
+    without_cluster = (
+        "not tested" if SEARCH in application.needs else "not supported by the application"
+    )
     return (
         f"[{application.name}]({application.address})",
         application.find_version(),
         "; ".join(texts),
         works,
-        works if application.in_clusters else "not supported by the application",
+        works if application.in_clusters else without_cluster,
         works,
     )
 

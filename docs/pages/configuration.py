@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from docs.pages.markdown import format_table
+from sentrio.node.composition import BUNDLED_MODULES
 from sentrio.node.config import directives, ignored
 from sentrio.node.config.directive import Directive, Memory
 from sentrio.node.config.syntax import format_memory
@@ -103,6 +104,8 @@ def write() -> str:
     """Return the whole page."""
     parts = [_INTRODUCTION, "## Directives\n\n"]
     parts += [_table(title, section) for title, section in directives.SECTIONS]
+    bundled = [each for module in BUNDLED_MODULES for each in module._declared.directives]
+    parts.append(_table("Bundled modules", bundled))
     parts.append(_IGNORED)
     parts += [_table(title, section) for title, section in ignored.SECTIONS]
     return "".join(parts).rstrip("\n") + "\n"

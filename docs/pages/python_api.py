@@ -20,8 +20,9 @@ _INTRODUCTION: Final = """\
 
 <!-- Written by `python -m docs.pages` from the docstrings in sentrio/testing. -->
 
-Applications talk to Sentrio through any Redis client, so its only Python API is `sentrio.testing`,
-which starts servers and injects faults into them. For an introduction, see
+Applications talk to Sentrio through any Redis client. This page covers `sentrio.testing`, which
+starts servers and injects faults into them. The [module API](module-api.md) has its own page.
+For an introduction, see
 [Test your application](../how-to/testing.md).
 
 ## Fixtures

@@ -215,6 +215,11 @@ class Selector:
         else:
             raise RuleError(SYNTAX)
 
+    def reapply(self, commands: Mapping[bytes, Command]) -> None:
+        """Apply the rules for commands to another set of commands. Raises RuleError."""
+        for rule in self.describe_commands().split():
+            self.apply(rule, commands)
+
     def _add_keys(self, rule: bytes) -> None:
         if self.all_keys:
             raise RuleError(REDUNDANT_KEY_PATTERN)
@@ -330,6 +335,14 @@ class Selector:
     def allows_all_keys(self, access: int) -> bool:
         """Return whether this access to all keys is allowed."""
         return self.all_keys or (b"*" in self.keys and self.keys[b"*"] & access == access)
+
+    def allows_prefix(self, prefix: bytes) -> bool:
+        """Return whether one pattern allows reading all keys that begin with ``prefix``."""
+        for pattern, access in self.keys.items():
+            if access & READ and glob.parse(pattern)[-1:] == [glob.STAR]:
+                if pattern == b"*" or glob.compile(pattern)(prefix):
+                    return True
+        return self.all_keys
 
     def allows_channel(self, channel: bytes, is_pattern: bool) -> bool:
         """Return whether a channel is allowed, or a pattern of channels, which must be a rule."""

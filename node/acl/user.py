@@ -312,6 +312,12 @@ class User:
                 return True
         return False
 
+    def allows_prefix(self, command: bytes, prefix: bytes) -> bool:
+        """Return whether the command with this full name may read all keys with a prefix."""
+        return self.unlimited or any(
+            each.allows(command) and each.allows_prefix(prefix) for each in self.selectors
+        )
+
     def allows_subscription(self, channel: bytes, is_pattern: bool) -> bool:
         """Return whether a client may stay subscribed to a channel or a pattern of channels."""
         return any(selector.allows_channel(channel, is_pattern) for selector in self.selectors)

@@ -32,7 +32,7 @@ class Users:
         # All commands by their original names, which rules refer to. Set when they are installed.
         self.commands: Mapping[bytes, Command] = {}
         self.all_channels = False  # new users may use all channels (acl-pubsub-default)
-        # Called when a user lacks a right, with the context: b"toplevel", b"multi" or b"lua".
+        # Called when a user lacks a right, with the context: toplevel, multi, lua or module.
         self.on_denial: list[Callable[[Session, Denial, bytes], None]] = []
         # Called when a client has logged in with a password, with the user's name and the password.
         self.on_login: list[Callable[[Session, bytes, bytes], None]] = []
@@ -46,6 +46,19 @@ class Users:
             for notify in self.on_denial:
                 notify(session, denial, context)
         return denial
+
+    def use_commands(self, commands: Mapping[bytes, Command]) -> None:
+        """Replace `commands`, so that rules such as ``-@write`` also cover those of a new module.
+
+        Raises RuleError, and changes nothing, if a rule names a command or category that is gone.
+        """
+        drafts = [user.copy() for user in self.named.values()]
+        for draft in drafts:
+            for selector in draft.selectors:
+                selector.reapply(commands)
+        self.commands = commands
+        for draft in drafts:
+            self.put(draft)
 
     def find(self, name: bytes) -> User | None:
         """Return the user with this name, or None."""

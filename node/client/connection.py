@@ -36,6 +36,7 @@ class AsyncConnection:
     connecting and each wait for replies; a method's ``extra_timeout`` is added to it. All requests
     apply to ``database``. If ``address`` is a NodeAddress, only that node is sent requests. A
     reply of more than ``max_reply_bytes`` is not read to its end, and counts as a failure.
+    ``source`` is the local address to connect from.
 
     All methods raise Unreachable if the server cannot be used. Any failure or cancellation closes
     the connection, so a late reply is never taken for that of the next request.
@@ -55,10 +56,12 @@ class AsyncConnection:
         timeout: float,
         database: int = 0,
         max_reply_bytes: int = sys.maxsize,
+        source: str = "",
     ) -> None:
         self.address = address
         self.database = database
         self._network = network
+        self._source = source
         self._credentials = credentials
         self._timeout = timeout
         self._stream: trio.abc.Stream | None = None
@@ -171,7 +174,8 @@ class AsyncConnection:
         """Return the stream, after connecting and logging in if necessary."""
         if self._stream is not None:
             return self._stream
-        stream = self._stream = await self._network.connect(self.address.host, self.address.port)
+        host, port = self.address
+        stream = self._stream = await self._network.connect(host, port, self._source)
         for request in plan_login(self.address, self._credentials, self.database):
             await stream.send_all(encode_requests([request]))
             check_login(self.address, request, await read_reply(stream, self._reader))

@@ -235,6 +235,14 @@ SECURITY: Final[list[Directive]] = [
         "Whether DEBUG is allowed: never, always, or for local clients only.",
         mutable=False,
     ),
+    Enum(
+        "enable-module-command",
+        "no",
+        PERMISSIONS,
+        "Whether MODULE LOAD and UNLOAD are allowed: never, always, or for local clients only. A "
+        "module can do anything that the server's process can.",
+        mutable=False,
+    ),
 ]
 
 PROCESS: Final[list[Directive]] = [

@@ -264,16 +264,6 @@ LOGGING: Final[list[Directive]] = [
     ),
 ]
 
-ACCESS: Final[list[Directive]] = [
-    _enum(
-        "enable-module-command",
-        "no",
-        ("no", "yes", "local"),
-        "Whether MODULE is allowed.",
-        mutable=False,
-    ),
-]
-
 TYPES_AND_SCRIPTS: Final[list[Directive]] = [
     _bool(
         "lua-enable-deprecated-api",
@@ -350,7 +340,6 @@ SECTIONS: Final[list[tuple[str, list[Directive]]]] = [
     ("Cluster", CLUSTER),
     ("Network", NETWORK),
     ("Log", LOGGING),
-    ("Access control", ACCESS),
     ("Types and scripts", TYPES_AND_SCRIPTS),
     ("Process and allocator", PROCESS),
 ]

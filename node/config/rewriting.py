@@ -65,7 +65,7 @@ class _Draft:
                 self.positions.setdefault(directive.name, []).append(len(self.lines))
             elif name not in STATEMENTS:
                 line = b"# ??? " + line
-            elif name == "user" and config.user_sources:
+            elif name in config.statement_sources:
                 self.positions.setdefault(name, []).append(len(self.lines))
             elif words and (subject := subject_of(words)):
                 self.positions.setdefault(subject, []).append(len(self.lines))
@@ -108,8 +108,8 @@ def describe(config: Config, everything: bool = False) -> list[Line]:
         if directive.name != "replicaof" or not config.boolean("cluster-enabled")
         for line, force in directive.lines(config.value(directive.name))
     ]
-    for describe_users in config.user_sources:
-        lines += [("user", line, force) for line, force in describe_users()]
+    for name, describe_lines in config.statement_sources.items():
+        lines += [(name, line, force) for line, force in describe_lines()]
     return lines
 
 

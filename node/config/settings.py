@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 
 from sentrio.node.config.directive import ConfigError, Directive, Value
+from sentrio.node.config.modules import is_module_directive, resolve_module
 from sentrio.node.config.replication import NO_SENTINELS
 from sentrio.node.config.special import OUTPUT_BUFFER_CLASSES
 from sentrio.node.config.syntax import decode, encode, options_text
@@ -132,9 +133,10 @@ class Config:
         self._statements: list[Statement] = []
         # By directive: where its last line is, and how many statements were read before it.
         self._locations: dict[str, tuple[str, int]] = {}
-        # They return the `user` lines for CONFIG REWRITE, and whether to add each if the file has
-        # none. Without a source, those of the file stay.
-        self.user_sources: list[Callable[[], Sequence[tuple[bytes, bool]]]] = []
+        # By statement: returns its lines for CONFIG REWRITE, and whether to add each if the file
+        # has none. Without a source, those of the file stay.
+        self.statement_sources: dict[str, Callable[[], Sequence[tuple[bytes, bool]]]] = {}
+        self.undeclared: list[Statement] = []  # directives of modules that are not loaded yet
 
     def warn(self, line: str) -> None:
         """Log a warning, or keep it until :meth:`log_warnings` is called."""
@@ -161,7 +163,10 @@ class Config:
     # Declaring
 
     def declare(self, directives: Iterable[Directive]) -> None:
-        """Add directives at their defaults. No name may be declared twice."""
+        """Add directives at their defaults. No name may be declared twice.
+
+        Lines that were read for them before take effect now, and may raise ConfigFileError.
+        """
         defaults: dict[str, Value] = {}
         for directive in directives:
             for name in (directive.name, *directive.aliases):
@@ -170,6 +175,19 @@ class Config:
             self._primary[directive.name] = directive
             defaults[directive.name] = directive.default
         self._store(defaults)
+        statements, self.undeclared = self.undeclared, []
+        for statement in statements:
+            try:
+                self._read_line(statement, 0)
+            except ConfigError as error:
+                raise statement.refuse(str(error)) from None
+
+    def undeclare(self, directives: Iterable[Directive]) -> None:
+        """Remove the directives of a module."""
+        for directive in directives:
+            del self._directives[directive.name], self._primary[directive.name]
+            self.loaded.discard(directive.name)
+        self._values = {name: self._values[name] for name in self._primary}
 
     def directives(self) -> list[Directive]:
         """Return all directives in the order of their declaration."""
@@ -242,6 +260,10 @@ class Config:
     def path(self, name: str) -> str:
         """Return the absolute path of the file that a text directive names, relative to `dir`."""
         return str(Path(self.text("dir"), self.text(name)))
+
+    def find_module(self, source: str) -> str:
+        """Make a module's path absolute: from the starting directory, or else from `dir`."""
+        return resolve_module(source, self._directory, self.text("dir"))
 
     def pin_path(self, name: str) -> None:
         """Make an immutable file directive absolute when `dir` changes, so the file stays put.
@@ -426,6 +448,9 @@ class Config:
 
         Raises ConfigFileError.
         """
+        for statement in self.undeclared:
+            if "." in statement.name and not self.statements("loadmodule"):
+                raise statement.refuse("Module Configuration detected without loadmodule directive")
         if self.find("cluster-enabled") is not None and self.find("replicaof") is not None:
             if self.boolean("cluster-enabled") and self.values("replicaof"):
                 raise ConfigFileError("replicaof directive not allowed in cluster mode")
@@ -499,10 +524,10 @@ class Config:
             for check in self.statement_checks:
                 check(statement)
             self._statements.append(statement)
-        elif "." in name:
+        elif is_module_directive(name):
             if len(words) != 1:
                 raise ConfigError("Module config specified without value")
-            raise ConfigError("Module Configuration detected without loadmodule directive")
+            self.undeclared.append(statement)
         else:
             raise ConfigError("Bad directive or wrong number of arguments")
 

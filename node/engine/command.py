@@ -310,6 +310,7 @@ class CommandSpec:
         "replaced_by",
         "deprecated_since",
         "function",
+        "module",
     )
 
     def __init__(
@@ -332,6 +333,7 @@ class CommandSpec:
         deprecated_since: str,
         replaced_by: str,
         doc_flags: Sequence[str],
+        module: str,
     ) -> None:
         self.name = name
         self.arity = arity
@@ -350,6 +352,7 @@ class CommandSpec:
         self.deprecated_since = deprecated_since
         self.replaced_by = replaced_by
         self.doc_flags = tuple(doc_flags)
+        self.module = module
 
 
 HISTOGRAM_BUCKETS: Final = 65
@@ -475,7 +478,8 @@ class Group:
 
     ``name`` is the group in COMMAND DOCS. The names of Redis's groups imply an ACL category. Any
     other group can name a ``category``: one word in lower case other than "all", or ValueError is
-    raised. A new category exists on every server that installs the group.
+    raised. A new category exists on every server that installs the group. ``module`` names the
+    module that declares it, if any.
 
     A group holds no state of a server. ``CommandTable.install`` turns its declarations into the
     :class:`Command` objects of one engine.
@@ -488,9 +492,9 @@ class Group:
     ['fast', 'read', 'string']
     """
 
-    __slots__ = ("name", "category", "specs")
+    __slots__ = ("name", "category", "module", "specs")
 
-    def __init__(self, name: str, category: str = "") -> None:
+    def __init__(self, name: str, category: str = "", module: str = "") -> None:
         if category == "all" or any(each.isupper() or each.isspace() for each in category):
             raise ValueError(
                 f"The group {name} has the invalid ACL category {category!r}: "
@@ -498,6 +502,7 @@ class Group:
             )
         self.name = name
         self.category = category
+        self.module = module
         self.specs: list[CommandSpec] = []
 
     def command(
@@ -626,6 +631,7 @@ class Group:
                 deprecated_since=deprecated_since,
                 replaced_by=replaced_by,
                 doc_flags=doc_flags,
+                module=self.module,
             )
         )
 

@@ -32,6 +32,20 @@ class CommandTable:
         for spec in group.specs:
             self._install(spec, owner)
 
+    def remove(self, group: Group) -> None:
+        """Remove a group's commands. Requests for them that a transaction has queued will fail."""
+        for command in self.walk():
+            if command.spec in group.specs:
+                command.handler = _call_removed
+                command.word = None
+        for table in (self.commands, self.lookup, self._renamed):
+            for name in [name for name, each in table.items() if each.spec in group.specs]:
+                del table[name]
+
+    def list_originals(self) -> dict[bytes, Command]:
+        """Return all commands by their original names, including renamed and disabled ones."""
+        return {each.name: each for each in [*self.commands.values(), *self._renamed.values()]}
+
     def find_flags(self, command: Command, argv: list[bytes]) -> int:
         """Return the flags of a well-formed request."""
         read = self.flag_readers.get(command.name)
@@ -128,6 +142,10 @@ class CommandTable:
         if command.subcommands is None or len(argv) < 2:
             return command
         return command.subcommands.get(argv[1].lower(), found)
+
+
+def _call_removed(session: Session, argv: list[bytes]) -> Reply:
+    raise ReplyError(unknown_command(argv).text)
 
 
 def _call_container(session: Session, argv: list[bytes]) -> Reply:

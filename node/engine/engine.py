@@ -16,6 +16,7 @@ The engine does no I/O. The owner of a connection passes requests in, and takes 
 from __future__ import annotations
 
 import traceback
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.acl.users import Users
@@ -144,9 +145,11 @@ class Engine:
         self.output_limits = OutputLimits(self)
         self.meter = SizeMeter(self)
 
-        # Components and their commands. They do not change once the server runs.
+        # Components and their commands. Only modules change them once the server runs.
         self.components: list[Component] = []  # in the order of installation
         self.table = CommandTable()
+        self.modules: list[Reply] = []  # as MODULE LIST and HELLO describe them
+        self.on_modules_changed: list[Callable[[], None]] = []  # called after a load or unload
         self.cluster: ClusterView | None = None  # None unless the server is a node of a cluster
 
         # Sessions and their users.
@@ -436,7 +439,11 @@ class Engine:
             if refusal is not None:
                 self.blocking.end(wait, refusal)
                 return
-        if session.stream is None:
+        self.proceed(wait)
+
+    def proceed(self, wait: Wait) -> None:
+        """Run a blocked command again, without any checks."""
+        if wait.session.stream is None:
             self._run_again(wait)
             return
         self.recorder.begin()

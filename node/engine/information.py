@@ -91,9 +91,11 @@ class Section:
     watch     Returns a value that changes when the fields must be collected again. While it stays
               equal, they may be ``INFO_CACHE_NS`` old. None: collect them for each INFO.
     is_shown  Returns whether the section exists at the moment. None: always.
+    module    The module that it belongs to. It is then shown only with that name, its own,
+              ``modules`` or ``everything``.
     """
 
-    __slots__ = ("name", "collect", "default", "watch", "is_shown")
+    __slots__ = ("name", "collect", "default", "watch", "is_shown", "module")
 
     def __init__(
         self,
@@ -102,12 +104,14 @@ class Section:
         default: bool = True,
         watch: Callable[[], object] | None = None,
         is_shown: Callable[[], bool] | None = None,
+        module: str = "",
     ) -> None:
         self.name = name
         self.collect = collect
         self.default = default
         self.watch = watch
         self.is_shown = is_shown
+        self.module = module.lower()
 
 
 class LineGroup:
@@ -169,7 +173,7 @@ class MergedSection:
     """All sections of the same name, printed as one."""
 
     __slots__ = (
-        *("name", "default", "is_shown", "_sections", "_title"),
+        *("name", "default", "is_shown", "module", "_sections", "_title"),
         *("_period", "_watched", "_collected", "_fresh", "_groups"),
     )
 
@@ -177,6 +181,7 @@ class MergedSection:
         self.name = sections[0].name
         self.default = sections[0].default
         self.is_shown = sections[0].is_shown
+        self.module = sections[0].module
         self._sections = sections
         self._title = f"# {self.name}\r\n".encode()
         self._period = -1  # the cache period of the last INFO, see ``InfoFormatter.print``
@@ -268,7 +273,12 @@ class InfoFormatter:
         for name, merged in self._sections_by_name.items():
             if merged.is_shown is not None and not merged.is_shown():
                 continue
-            if everything or name in wanted or (with_default and merged.default):
+            is_included = everything or (with_default and merged.default)
+            if merged.module:
+                is_included = (
+                    "everything" in wanted or "modules" in wanted or merged.module in wanted
+                )
+            if is_included or name in wanted:
                 if len(out):
                     out.write(b"\r\n")
                 merged.print(out, period)

@@ -11,6 +11,7 @@ from sentrio.node.engine.command import (
 from sentrio.node.engine.session import (
     Session,
 )
+from sentrio.node.keyspace.database import Database
 from sentrio.node.protocol.resp import (
     NO_REPLY,
     Error,
@@ -29,7 +30,7 @@ SlowObserver = Callable[[Session, Command, list[bytes], int, Reply], None]
 class EngineObservers:
     """The observers of an engine. Components add and remove their callbacks in these lists."""
 
-    __slots__ = ("commands", "reads", "import_errors", "stalls", "slow_ns", "_slow")
+    __slots__ = ("commands", "reads", "import_errors", "flushes", "stalls", "slow_ns", "_slow")
 
     def __init__(self) -> None:
         self.commands: list[CommandObserver] = []  # get every command (MONITOR)
@@ -37,6 +38,8 @@ class EngineObservers:
         self.reads: list[CommandObserver] = []
         # Get each error that a command of a session with GATE_IMPORT causes.
         self.import_errors: list[Callable[[Session, Error], None]] = []
+        # Called before FLUSHDB or FLUSHALL empties these databases.
+        self.flushes: list[Callable[[Session, list[Database]], None]] = []
         self.stalls: list[Callable[[bytes, int], None]] = []  # see :meth:`report_stall`
         # Observers of slow commands (slow log, latency monitor), with their thresholds.
         self._slow: dict[SlowObserver, int] = {}

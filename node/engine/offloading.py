@@ -71,6 +71,24 @@ class Offloader(Protocol):
         """Return whether a read that is above the threshold should be offloaded."""
         ...
 
+    def is_worthwhile(self, cost_ns: int) -> bool:
+        """Return whether a fork would block for less time than a read."""
+        ...
+
+    def has_room(self) -> bool:
+        """Return whether :meth:`compute` may be called now."""
+        ...
+
+    def compute(
+        self,
+        session: Session,
+        command: Command,
+        read: Callable[[], bytes],
+        on_result: Callable[[bytes | Error], None],
+    ) -> Callable[[], None] | None:
+        """Let a child call ``read`` for the server. Return what cancels it, or None on failure."""
+        ...
+
     def start(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Take over a request. Return its reply, NO_REPLY if it blocks, or None if that failed."""
         ...

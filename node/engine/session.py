@@ -64,6 +64,9 @@ REPLY_ERRORS_OBSERVED: Final = 5  # replies are not sent, but observers get the 
 # (PROTO_REPLY_CHUNK_BYTES).
 LARGE_REPLY: Final = 16 * 1024
 
+# The address of the sessions in which modules call commands.
+MODULE_ADDRESS: Final = b"module"
+
 # The fixed memory of a client in bytes: session, connection, parser and socket objects.
 SESSION_MEMORY: Final = 4096
 # The additional memory of a TLS client: OpenSSL's state, and a buffer of about one record in each

@@ -15,6 +15,7 @@ from sentrio.node.protocol.resp import Status
 from sentrio.node.rdb.codec import Codec, Codecs
 from sentrio.node.structures.collection import Collection, Limits, Packable, Value
 from sentrio.node.structures.digest import EXPIRES, SIZE, hash_bytes, mix
+from sentrio.node.structures.module_value import ModuleValue
 from sentrio.node.structures.packer import PACKED_KINDS, Packer
 
 if TYPE_CHECKING:
@@ -69,8 +70,8 @@ class DataType:
 
     Required:
 
-    name            the reply of TYPE, and the argument of SCAN's option TYPE; in lower case
-    value_classes   the exact classes of its values
+    name            the reply of TYPE. It is kept in lower case, for SCAN's option TYPE
+    value_classes   the exact classes of its values; none for a module's type (`ModuleValue`)
     groups          its commands. A group also brings their ACL category (`Group`)
     codec           its RDB encoding, also used for replication and for DUMP, RESTORE and MIGRATE
     rewrite         ``(key, value)``: yields the requests that recreate a key, for a rewritten
@@ -123,7 +124,7 @@ class DataType:
         list_buckets: Callable[[Any], list[int]] | None = None,
         make_samples: Callable[[Limits], Iterable[object]] | None = None,
     ) -> None:
-        self.name = name
+        self.name = name.lower()
         self.type_reply = Status(name.encode())
         self.value_classes = value_classes
         self.groups = groups
@@ -145,25 +146,38 @@ class DataType:
 class TypeRegistry:
     """The data types of one server. Raises ValueError if two share a name, class or RDB type."""
 
-    __slots__ = ("all", "codecs", "_by_class")
+    __slots__ = ("all", "codecs", "_by_class", "_by_module")
 
     def __init__(self, types: Sequence[DataType]) -> None:
-        _check_distinct(types)
-        self.all = types
-        self._by_class = {cls: each for each in types for cls in each.value_classes}
-        self.codecs = Codecs({cls: each.codec for cls, each in self._by_class.items()})
+        self.all: list[DataType] = []
+        self.codecs = Codecs()
+        self._by_class: dict[type, DataType] = {}
+        self._by_module: dict[str, DataType] = {}
+        for each in types:
+            self.add(each)
+
+    def add(self, data_type: DataType) -> None:
+        """Register a type. Modules do so while the server runs."""
+        _check_distinct([*self.all, data_type])
+        self.all.append(data_type)
+        self.codecs.add(data_type.codec, data_type.value_classes)
+        self._by_class.update(dict.fromkeys(data_type.value_classes, data_type))
+        if data_type.codec.module:
+            self._by_module[data_type.codec.module] = data_type
 
     def of(self, value: Value) -> DataType:
         """Return the type of a value. Raises TypeError if its class is not registered."""
         found = self._by_class.get(type(value))
-        if found is None:
-            raise TypeError(f"{type(value).__name__} is not in the value_classes of any DataType")
-        return found
+        if found is not None:
+            return found
+        if isinstance(value, ModuleValue):
+            return self._by_module[value.type_name]
+        raise TypeError(f"{type(value).__name__} is not in the value_classes of any DataType")
 
     def make_packer(self, limits: Limits) -> Packer | None:
         """Return the packer for key tables, or None if a packable type is not registered."""
-        classes = {each.packed_kind: each.value_classes[0] for each in self.all}
-        packed = [classes[kind] for kind in range(PACKED_KINDS) if kind in classes]
+        classes = {each.packed_kind: each.value_classes for each in self.all}
+        packed = [classes[kind][0] for kind in range(PACKED_KINDS) if kind in classes]
         if len(packed) < PACKED_KINDS:
             return None
         return Packer(limits, tuple(cast("list[type[Packable]]", packed)))
@@ -189,8 +203,6 @@ def _check_distinct(types: Sequence[DataType]) -> None:
         claims = [f"the name {each.name!r}"]
         claims += [f"the class {cls!r}" for cls in each.value_classes]
         claims += [f"the RDB type {number}" for number in each.codec.rdb_types]
-        if each.codec.module:
-            claims.append(f"the RDB name {each.codec.module!r}")
         for claim in claims:
             if claim in owners:
                 raise ValueError(

@@ -96,6 +96,7 @@ class Keyspace:
         "active_expiry",
         "is_pinned",
         "trash",
+        "module_memory",
         "lfu_log_factor",
         "lfu_decay_minutes",
     )
@@ -147,6 +148,7 @@ class Keyspace:
         self.libraries: list[bytes] = []
         self.logged_states: dict[bytes, LoggedState] = {}  # by name
         self.trash = Trash()
+        self.module_memory = 0  # bytes that modules hold outside of keys, such as search indexes
         self.statistics = KeyspaceStatistics()
         self.random = random.Random(seed)
         # The table of each database. With `maxmemory`, each command needs the sum of their memory.
@@ -207,7 +209,7 @@ class Keyspace:
     @property
     def used_memory(self) -> int:
         """The bytes that all data occupy, including those that are yet to be freed."""
-        used = self.trash.memory + sum_memory(self.tables)
+        used = self.trash.memory + self.module_memory + sum_memory(self.tables)
         for db in self.databases:
             used += db.value_memory
         return used

@@ -135,7 +135,7 @@ def _make_typed(reply: Reply, kind: type) -> Value:
 def _read(wire: bytes, protocol: int) -> Value:
     """Return the value of an encoded reply."""
     if protocol == 3:
-        return make_value(_parse(wire, 0)[0], 3)  # hiredis does not tell RESP3's types apart
+        return make_value(parse_reply(wire, 0)[0], 3)  # hiredis does not tell RESP3's types apart
     import hiredis  # few scripts get such a reply
 
     reader = hiredis.Reader()
@@ -143,7 +143,7 @@ def _read(wire: bytes, protocol: int) -> Value:
     return _make_plain(reader.gets())
 
 
-def _parse(wire: bytes, at: int) -> tuple[Reply, int]:
+def parse_reply(wire: bytes, at: int) -> tuple[Reply, int]:
     """Return the reply that begins at a position, and the position after it."""
     end = wire.index(b"\r\n", at)
     kind, head = wire[at : at + 1], wire[at + 1 : end]
@@ -159,10 +159,10 @@ def _parse(wire: bytes, at: int) -> tuple[Reply, int]:
         return _parse_simple(kind, head), at
     items: list[Reply] = []
     for _ in range(int(head) * (2 if kind in b"%|" else 1)):
-        item, at = _parse(wire, at)
+        item, at = parse_reply(wire, at)
         items.append(item)
     if kind == b"|":
-        return _parse(wire, at)  # scripts do not see attributes
+        return parse_reply(wire, at)  # scripts do not see attributes
     if kind == b"%":
         return Map(items), at
     return SetReply(items) if kind == b"~" else items, at

@@ -10,10 +10,11 @@ import traceback
 from typing import Final
 
 from sentrio.node.engine.arguments import arity_error
-from sentrio.node.engine.command import Command
+from sentrio.node.engine.command import MODULE, Command
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.key_table import PREFETCH_BATCH
+from sentrio.node.persistence.dump import BAD_DATA
 from sentrio.node.protocol.resp import Error, ReplyError
 
 MULTI: Final = b"multi"
@@ -104,6 +105,10 @@ class AofReplay:
             if type(reply) is Error:
                 raise ReplyError(reply.text)
         except ReplyError as error:
+            if error.text == BAD_DATA or command.flags & MODULE:
+                # A module is missing or has changed. The next rewrite would drop the data for good.
+                text = b"The command '%b' has failed (%b)" % (command.name, error.text)
+                raise ReplayError(text.decode(errors="replace"), end) from None
             engine.statistics.count_error(error.text)
             engine.log.warning(
                 "== CRITICAL == This server is sending an error to its AOF-loading-client: "

@@ -160,9 +160,9 @@ NO_REPLY: Final = Constant(b"", b"")
 class ReplyError(Exception):
     """Raised by a handler to reply with an error. ``text`` begins with the error code (ERR …)."""
 
-    def __init__(self, text: bytes) -> None:
+    def __init__(self, text: bytes | str) -> None:
         super().__init__(text)
-        self.text = text
+        self.text = text if isinstance(text, bytes) else text.encode("utf-8", "backslashreplace")
 
 
 CACHED_LENGTHS: Final = 2048

@@ -1,18 +1,45 @@
 """Hash slots, and sets of them.
 
+A slot is the CRC16 (XMODEM) of the key modulo 16384. If the key has a hash tag, a non-empty text
+between its first ``{`` and the next ``}``, only the tag is hashed. (The cluster specification of
+Redis, "Key distribution model" and "Hash tags".)
+
 A set of slots is an integer in which bit n stands for slot n.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from binascii import crc_hqx
+from collections.abc import Callable, Iterator
 from typing import Final
+
+from sentrio.node.protocol.resp import choose_version
 
 SLOTS: Final = 16384
 ALL_SLOTS: Final = int.from_bytes(b"\xff" * (SLOTS // 8))
 
 _ONES: Final = re.compile("1+")
+
+
+def compute_slot(key: bytes) -> int:
+    """Return the slot of a key. This is the pure Python fallback of `key_slot`.
+
+    >>> compute_slot(b"foo")
+    12182
+    >>> compute_slot(b"{foo}:bar")
+    12182
+    """
+    opening = key.find(b"{")
+    if opening >= 0:
+        closing = key.find(b"}", opening + 1)
+        if closing > opening + 1:
+            key = key[opening + 1 : closing]
+    return crc_hqx(key, 0) & (SLOTS - 1)
+
+
+key_slot: Final[Callable[[bytes], int]] = choose_version("key_slot", compute_slot)
+"""Return the slot of a key."""
 
 
 def parse_range(text: str) -> tuple[int, int]:

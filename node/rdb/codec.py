@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
 from librt.strings import BytesWriter
@@ -11,6 +11,7 @@ from sentrio.node.rdb.format import MODULE, module_name
 from sentrio.node.rdb.input import RdbInput
 from sentrio.node.rdb.output import take
 from sentrio.node.structures.collection import Collection, Limits, Value
+from sentrio.node.structures.module_value import ModuleValue
 
 CHUNK_ELEMENTS: Final = 512
 """The number of elements of a large value that a codec writes before it yields."""
@@ -32,7 +33,7 @@ class ValueReader:
 class Codec:
     """The RDB encodings of one data type.
 
-    A type that Redis does not have gets its codec from :func:`.module.module_codec`.
+    A module's type gets its codec from :func:`.module.module_codec`.
 
     rdb_types     the type bytes that `load` reads
     load          ``(source, type byte, limits)``: reads one step, and returns the value or a reader
@@ -72,20 +73,30 @@ class Codec:
 class Codecs:
     """The codecs of a server, by the classes of their values."""
 
-    __slots__ = ("_by_class", "_by_rdb_type", "_by_module")
+    __slots__ = ("on_unknown_module", "_by_class", "_by_rdb_type", "_by_module")
 
-    def __init__(self, by_class: Mapping[type, Codec]) -> None:
-        self._by_class = dict(by_class)
-        codecs = list(by_class.values())
-        self._by_rdb_type = {number: codec for codec in codecs for number in codec.rdb_types}
-        self._by_module = {codec.module: codec for codec in codecs if codec.module}
+    def __init__(self) -> None:
+        # Called with the name of a module type that has no codec, which they may add.
+        self.on_unknown_module: list[Callable[[str], None]] = []
+        self._by_class: dict[type, Codec] = {}
+        self._by_rdb_type: dict[int, Codec] = {}
+        self._by_module: dict[str, Codec] = {}
+
+    def add(self, codec: Codec, classes: Sequence[type]) -> None:
+        """Add the codec for values of these classes, or for a module's type."""
+        self._by_class.update(dict.fromkeys(classes, codec))
+        self._by_rdb_type.update(dict.fromkeys(codec.rdb_types, codec))
+        if codec.module:
+            self._by_module[codec.module] = codec
 
     def of(self, value: Value) -> Codec:
         """Return the codec of a value. Raises TypeError if it has none."""
         codec = self._by_class.get(type(value))
-        if codec is None:
-            raise TypeError(f"no RDB type for {type(value).__name__}")
-        return codec
+        if codec is not None:
+            return codec
+        if isinstance(value, ModuleValue):
+            return self._by_module[value.type_name]
+        raise TypeError(f"no RDB type for {type(value).__name__}")
 
     def load(self, source: RdbInput, rdb_type: int, limits: Limits) -> Value | ValueReader:
         """Begin to read a value, see `Codec.load`. Raises ValueError for an unknown type, too."""
@@ -97,6 +108,9 @@ class Codecs:
     def _find_module(self, source: RdbInput) -> Codec:
         start = source.at
         name = module_name(source.read_length())
+        if name not in self._by_module:
+            for listener in self.on_unknown_module:
+                listener(name)
         if name not in self._by_module:
             raise ValueError(
                 f"The RDB file contains module data I can't load: no matching module type '{name}'"

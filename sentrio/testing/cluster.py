@@ -423,7 +423,7 @@ class Cluster(ServerGroup[ClusterNode]):
     def router(self) -> RouterProcess:
         """A router, which serves the cluster as one server. It starts when it is first used.
 
-        It has the cluster's password, TLS and directives about routing (`router-order`), and in a
+        It has the cluster's password, TLS, modules and `router-*` directives, and in a
         fixture allows the same faults as a node. Raises StartFailed.
 
         Example::
@@ -437,7 +437,11 @@ class Cluster(ServerGroup[ClusterNode]):
             if self.tls:
                 router.directives += ["--tls-cluster", "yes"]
             router.directives += format_directives(
-                {name: value for name, value in self.directives.items() if concerns_routing(name)}
+                {
+                    name: value
+                    for name, value in self.directives.items()
+                    if concerns_routing(name) or name == "loadmodule"
+                }
             )
             self._adopt(router)
             self._router = router.__enter__()

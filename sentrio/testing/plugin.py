@@ -21,11 +21,13 @@ _PROCESS_MODULE = "sentrio.testing.process"
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the choice of the engine."""
+    """Add the choice of the engine and of modules."""
     text = "what runs the data servers of Sentrio's fixtures: sentrio, embedded (in the process of "
     text += "the tests), or the name or path of a redis-server or valkey-server"
     parser.getgroup("sentrio").addoption("--sentrio-engine", metavar="PROGRAM", help=text)
     parser.addini("sentrio_engine", text, default="")
+    text = "the modules that Sentrio's shared fixtures load: files, or names of packages"
+    parser.addini("sentrio_modules", text, type="args")
 
 
 @pytest.hookimpl(wrapper=True)
@@ -42,13 +44,16 @@ def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.Tes
 
 @pytest.fixture(scope="session")
 def _sentrio_pool(pytestconfig: pytest.Config) -> Iterator[FixturePool]:
+    from sentrio.node.config.modules import resolve_module
     from sentrio.testing.pool import FixturePool
     from sentrio.testing.programs import set_default_engine
 
     engine = pytestconfig.getoption("sentrio_engine") or pytestconfig.getini("sentrio_engine")
     if engine:
         set_default_engine(engine)
-    pool = FixturePool()
+    root = str(pytestconfig.rootpath)
+    modules = [resolve_module(each, root) for each in pytestconfig.getini("sentrio_modules")]
+    pool = FixturePool({"loadmodule": modules} if modules else None)
     yield pool
     pool.close()
 

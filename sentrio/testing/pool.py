@@ -10,6 +10,7 @@ from typing import Any, Final, TypeVar
 from sentrio.node.client.errors import ErrorReply
 from sentrio.testing.errors import NotWhole, StartFailed
 from sentrio.testing.group import ServerGroup
+from sentrio.testing.programs import Directives
 
 G = TypeVar("G", bound=ServerGroup[Any])
 
@@ -17,9 +18,13 @@ MAX_ERROR_CHARACTERS: Final = 200
 
 
 class FixturePool:
-    """Holds one fixture of each kind, which starts when a test first needs it."""
+    """Holds one fixture of each kind, which starts when a test first needs it.
 
-    def __init__(self) -> None:
+    All get these ``directives``.
+    """
+
+    def __init__(self, directives: Directives | None = None) -> None:
+        self._directives = directives
         self._groups: dict[type, ServerGroup[Any]] = {}
 
     @contextmanager
@@ -39,7 +44,7 @@ class FixturePool:
                 group.stop()
                 group = None
         if group is None:
-            group = self._groups[kind] = kind().start()
+            group = self._groups[kind] = kind(directives=self._directives).start()
         assert isinstance(group, kind)
         for server in group.members:
             server.is_reported = True

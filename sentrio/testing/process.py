@@ -17,6 +17,7 @@ from sentrio.node.client.blocking import BlockingConnection
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import parse_info
+from sentrio.node.config.modules import resolve_module_options
 from sentrio.testing import faults
 from sentrio.testing.access import Access
 from sentrio.testing.errors import StartFailed
@@ -197,7 +198,7 @@ class ServerProcess(FaultTarget):
         words += [str(self.own_port), "--bind", self.host, "--dir", str(self.folder)]
         if not {"--save", "--appendonly"} & set(self.directives):
             words += ["--save", ""]
-        return [*words, *self.directives]
+        return [*words, *resolve_module_options(self.directives)]
 
     # The process.
 

@@ -61,9 +61,10 @@ def is_sentrio(command: Command) -> bool:
 
 
 def format_directives(directives: Directives) -> list[str]:
-    """Return directives as words of a command line."""
+    """Return directives as words of a command line. A list repeats its directive."""
     words = []
     for name, value in directives.items():
-        text = ("yes" if value else "no") if isinstance(value, bool) else str(value)
-        words += [f"--{name}", text]
+        for each in value if isinstance(value, list) else [value]:
+            text = ("yes" if each else "no") if isinstance(each, bool) else str(each)
+            words += [f"--{name}", text]
     return words

@@ -15,6 +15,7 @@ from typing import Any, Final, TypeVar
 
 import pytest
 
+from tests.applications.packages import REQUIREMENTS
 from tests.suites import long
 
 OURS: Final = "sentrio"
@@ -28,7 +29,8 @@ ROUTED: Final = "sentrio-router"
 # the page. A test is skipped with our node until the node has the command.
 SCRIPTS: Final = "EVALSHA"
 STREAMS: Final = "XADD"
-TITLES: Final = {SCRIPTS: "scripts", STREAMS: "streams"}
+SEARCH: Final = "FT.SEARCH"
+TITLES: Final = {SCRIPTS: "scripts", STREAMS: "streams", SEARCH: "search"}
 
 T = TypeVar("T", bound=Callable[..., Any])
 
@@ -49,7 +51,8 @@ class Application:
     def find_version(self) -> str:
         """Return the version that the tests run here."""
         if not self.from_npm:
-            return version(self.package)
+            pins = dict(line.partition("==")[::2] for line in REQUIREMENTS.read_text().splitlines())
+            return pins.get(self.package) or version(self.package)
         packages = json.loads(_LOCK_FILE.read_text(encoding="utf-8"))["packages"]
         return str(packages[f"node_modules/{self.package}"]["version"])
 
@@ -78,10 +81,24 @@ REDLOCK: Final = Application(
     from_npm=True,
     in_clusters=True,
 )
+REDISVL: Final = Application("RedisVL", "https://docs.redisvl.com", "redisvl", needs=(SEARCH,))
+LANGGRAPH: Final = Application(
+    "LangGraph", "https://github.com/redis-developer/langgraph-redis", "langgraph", needs=(SEARCH,)
+)
+LANGCHAIN: Final = Application(
+    "langchain-redis",
+    "https://github.com/langchain-ai/langchain-redis",
+    "langchain-redis",
+    needs=(SEARCH,),
+)
+REDIS_OM: Final = Application(
+    "Redis OM", "https://github.com/redis/redis-om-python", "redis-om", needs=(SEARCH,)
+)
 
 APPLICATIONS: Final = (
     *(CELERY, RQ, DRAMATIQ, DJANGO, REDIS_PY),
     *(LIMITS, BULLMQ, IOREDIS, REDLOCK),
+    *(REDISVL, LANGGRAPH, LANGCHAIN, REDIS_OM),
 )
 
 
@@ -100,7 +117,8 @@ def uses(application: Application, text: str) -> Callable[[T], T]:
     of server if the application supports clusters. The test takes the fixture ``target``.
     """
     # A run on real servers checks only the test itself, so CI does not repeat it.
-    kinds = [OURS, long(REAL), ROUTED]
+    # They have no search module.
+    kinds = [OURS, ROUTED] if SEARCH in application.needs else [OURS, long(REAL), ROUTED]
     if application.in_clusters:
         kinds += [OUR_CLUSTER, long(REAL_CLUSTER)]
     use = Use(application, text)

@@ -21,7 +21,7 @@ from tests.applications.catalogue import (
     TITLES,
     Use,
 )
-from tests.applications.packages import MISSING, install_packages
+from tests.applications.packages import MISSING, install_isolated, install_packages
 from tests.applications.programs import Programs, RunScript, RunScriptOn
 from tests.applications.target import Target
 from tests.clusters import OURS as OUR_NODES
@@ -106,6 +106,15 @@ def packages(pytestconfig: pytest.Config) -> Path:
         pytest.skip(MISSING)
     try:
         return install_packages(pytestconfig.cache.mkdir("applications"))
+    except RuntimeError as error:
+        _give_up(str(error))
+
+
+@pytest.fixture(scope="session")
+def isolated_python(pytestconfig: pytest.Config) -> Path:
+    """The interpreter for the programs in the folder `isolated`."""
+    try:
+        return install_isolated(pytestconfig.cache.mkdir("applications"))
     except RuntimeError as error:
         _give_up(str(error))
 

@@ -1,4 +1,4 @@
-"""Installs the npm packages of the applications for Node.js."""
+"""Installs the applications that are not in the project's environment, once for all runs."""
 
 from __future__ import annotations
 
@@ -6,13 +6,17 @@ import fcntl
 import hashlib
 import shutil
 import subprocess
+import sys
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
 from sentrio.testing import scale_timeout
 
 FOLDER: Final = Path(__file__).parent
-TIMEOUT_SECONDS: Final = 120.0
+ISOLATED: Final = FOLDER / "isolated"
+REQUIREMENTS: Final = ISOLATED / "requirements.txt"
+TIMEOUT_SECONDS: Final = 300.0
 MISSING: Final = "needs node and npm (Debian: apt-get install nodejs npm)"
 
 
@@ -24,22 +28,39 @@ def install_packages(cache: Path) -> Path:
     npm = shutil.which("npm")
     if npm is None:
         raise RuntimeError(MISSING)
-    folder = cache / hashlib.sha256((FOLDER / "package-lock.json").read_bytes()).hexdigest()[:16]
+    files = [FOLDER / name for name in ("package-lock.json", "package.json", ".npmrc")]
+    command = [npm, "ci", "--ignore-scripts", "--omit=optional", "--no-audit", "--no-fund"]
+    return _install(cache, files, command) / "node_modules"
+
+
+def install_isolated(cache: Path) -> Path:
+    """Return the Python of an environment that has REQUIREMENTS. Raises RuntimeError."""
+    python = "venv/bin/python"
+    create = [sys.executable, "-m", "venv", "--without-pip", "venv"]
+    pip = [sys.executable, "-m", "pip", "--python", python]
+    install = [*pip, "install", "--no-compile", "--only-binary=:all:", "-r", REQUIREMENTS.name]
+    return _install(cache, [REQUIREMENTS], create, install) / python
+
+
+def _install(cache: Path, files: Sequence[Path], *commands: Sequence[str]) -> Path:
+    """Return a folder in which the commands have run on these files. The first identifies it."""
+    folder = cache / hashlib.sha256(files[0].read_bytes()).hexdigest()[:16]
     folder.mkdir(parents=True, exist_ok=True)
     with (folder / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # other test processes need the packages, too
         if not (folder / "complete").exists():
-            for name in ("package.json", "package-lock.json", ".npmrc"):
-                shutil.copy(FOLDER / name, folder)
-            done = subprocess.run(
-                [npm, "ci", "--ignore-scripts", "--omit=optional", "--no-audit", "--no-fund"],
-                cwd=folder,
-                capture_output=True,
-                text=True,
-                timeout=scale_timeout(TIMEOUT_SECONDS),
-                check=False,
-            )
-            if done.returncode:
-                raise RuntimeError(f"npm cannot install the packages: {done.stderr[-1000:]}")
+            for file in files:
+                shutil.copy(file, folder)
+            for command in commands:
+                done = subprocess.run(
+                    command,
+                    cwd=folder,
+                    capture_output=True,
+                    text=True,
+                    timeout=scale_timeout(TIMEOUT_SECONDS),
+                    check=False,
+                )
+                if done.returncode:
+                    raise RuntimeError(f"Cannot install {files[0].name}: {done.stderr[-1000:]}")
             (folder / "complete").touch()
-    return folder / "node_modules"
+    return folder

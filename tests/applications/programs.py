@@ -51,6 +51,10 @@ class Program:
         size = os.fstat(self._log.fileno()).st_size
         return os.pread(self._log.fileno(), size, 0).decode(errors="replace")
 
+    @property
+    def has_ended(self) -> bool:
+        return self._process.poll() is not None
+
     def wait(self, limit: float) -> None:
         """Wait until the program ends, and assert that it succeeds."""
         code = self._process.wait(scale_timeout(limit))

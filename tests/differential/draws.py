@@ -247,11 +247,11 @@ def rank(pair: Pair, argv: Argv) -> None:
         raise pair.fail("a rank for a missing member")
 
 
-_OF_THE_SERVER = (b"version", b"id")
+_OF_THE_SERVER = (b"version", b"id", b"modules")
 
 
 def hello(pair: Pair, argv: Argv) -> None:
-    """Check HELLO's fields, except for the version and the connection's ID."""
+    """Check HELLO's fields, except for the version, the modules and the connection's ID."""
 
     def normalise(reply: Reply) -> object:
         match reply:

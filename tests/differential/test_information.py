@@ -78,6 +78,8 @@ def read(client: Client) -> dict[str, dict[str, str]]:
 def compare(ours: Client, theirs: Client) -> None:
     """Compare the sections, the fields and their order, and the formats of the values."""
     own, real = read(ours), read(theirs)
+    # The real servers have no modules.
+    own = {name: fields for name, fields in own.items() if not name.startswith("search_")}
     late = {"Keysizes", "Threads"}  # sections of Redis 8
     if "Hotkeys" not in real:
         assert own.pop("Hotkeys") == {}  # of Redis 8.6

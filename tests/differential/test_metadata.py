@@ -54,8 +54,6 @@ CHANGED: Final[dict[tuple[bytes, str], object]] = {
         (b"cluster|" + name, "flags"): [repr(flag) for flag in (b"admin", b"loading", b"stale")]
         for name in (b"count-failure-reports", b"replicas", b"slaves")
     },
-    # No module can be loaded.
-    (b"module", "subcommands"): [b"module|help", b"module|list"],
     # NO ONE of Valkey 9.
     (b"cluster|replicate", "arity"): -3,
     # Users are not replicated.
@@ -97,6 +95,7 @@ NEW: Final = frozenset(
         b"cluster|completions",  # our own
         *(b"cluster|transaction", b"cluster|transaction_ro"),
         *(b"cluster|transaction_forget", b"cluster|transaction_status"),
+        *(b"cluster|module", b"cluster|module_ro", b"module|restore"),
         *(b"cluster|migrateslots", b"cluster|getslotmigrations"),  # of Valkey 9
         *(b"cluster|cancelslotmigrations", b"cluster|syncslots"),
         *(b"cluster|migration", b"trimslots"),  # of Redis 8.4
@@ -110,6 +109,8 @@ NEW: Final = frozenset(
 
 # Commands of which all subcommands are new.
 NEW_CONTAINERS: Final = frozenset({b"hotkeys", b"commandlog"})
+# The real servers are built without these.
+OF_MODULES: Final = (b"json.", b"ft.")
 
 FIELDS: Final = (
     "name",
@@ -178,7 +179,7 @@ def test_info_of_every_command(node: ServerProcess, oracle: ServerProcess) -> No
             assert isinstance(our_info, list)
             assert isinstance(their_info, list)
             if not isinstance(their_info[0], list):
-                if name not in NEW | NEW_CONTAINERS:
+                if name not in NEW | NEW_CONTAINERS and not name.startswith(OF_MODULES):
                     different.append(f"{name!r} is not a command of the real server")
                 continue
             mine, real = described(our_info[0]), described(their_info[0])
@@ -358,7 +359,8 @@ def test_command_without_arguments_lists_every_command(node: ServerProcess) -> N
 
 # Commands that end a connection or the server, or are new in 7.2, have their own tests.
 IN_NO_TABLE: Final = frozenset(
-    {b"quit", b"monitor", b"shutdown", b"sync", b"module|help", b"module|list", *NEW}
+    {b"quit", b"monitor", b"shutdown", b"sync", *NEW}
+    | {b"module|help", b"module|list", b"module|load", b"module|loadex", b"module|unload"}
 )
 
 
@@ -367,7 +369,7 @@ def test_every_command_is_in_a_table(node: ServerProcess) -> None:
     compared = {
         command.name.lower().replace(" ", "|").encode() for table in tables for command in table
     }
-    listed = set(all_names(node))
+    listed = {name for name in all_names(node) if not name.startswith(OF_MODULES)}
     containers = {name.partition(b"|")[0] for name in listed if b"|" in name}
     assert listed - containers - compared == IN_NO_TABLE
 

@@ -14,7 +14,6 @@ from typing import Final
 import pytest
 import trio
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.transactions import messages
 from sentrio.cluster.operator.deployment.errors import find_failure
 from sentrio.cluster.operator.deployment.node_pool import NodePool
@@ -23,6 +22,7 @@ from sentrio.cluster.operator.tool.backup.servers import Servers
 from sentrio.cluster.operator.tool.backup.write_pause import WritePause
 from sentrio.node.client.address import Address
 from sentrio.node.client.login import Credentials
+from sentrio.node.protocol.slots import key_slot
 from sentrio.node.system.network import SystemNetwork
 from sentrio.testing import Cluster, Sentinels, ServerProcess, scale_timeout, wait_until
 from tests.background import Background

@@ -11,7 +11,7 @@ from redis.cache import CacheConfig
 from redis.cluster import RedisCluster
 from redis.exceptions import RedisError
 
-from sentrio.cluster.machine.slots import key_slot
+from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster, ClusterNode, wait_until
 from tests.clusters import OURS, make_cluster, run_tool
 from tests.wire import OK, Client, Error, Push

@@ -16,7 +16,7 @@ import httpx
 import pytest
 import trustme
 
-from sentrio.cluster.machine.slots import key_slot
+from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import SENTRIO, Cluster, Sentinels, Server, wait_until
 from tests.conftest import require_newest, require_oracle, require_valkey
 from tests.consoles import Visitor, extract_text, running_console, running_up
@@ -113,6 +113,12 @@ def test_every_element_of_every_type_is_on_some_page(engine: str) -> None:
                 ),
                 "the hot key",
             )
+
+
+def test_a_document_is_indented_and_paged(cluster: Cluster, visitor: Visitor) -> None:
+    cluster.master_of("order").call("JSON.SET", "order", "$", str(list(range(300))))
+    assert "[ 0, 1, 2," in visitor.read("/keys/value", name="order")
+    assert "298, 299 ]" in visitor.read("/keys/value", name="order", at="200")
 
 
 def test_huge_elements_are_not_read(cluster: Cluster, visitor: Visitor) -> None:

@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 import pytest
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.transactions import messages
+from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster, ServerProcess, wait_until
 from tests.conftest import require_newest, require_oracle, require_valkey
 from tests.servers import node_command

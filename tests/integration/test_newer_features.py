@@ -59,7 +59,7 @@ def test_the_availability_zone(node: ServerProcess) -> None:
 
 
 def test_there_are_no_modules(client: Client) -> None:
-    assert client("MODULE", "LIST") == []
+    assert "ReJSON" in render(client("MODULE", "LIST"))
     assert "LIST" in render(client("MODULE", "HELP"))
 
 

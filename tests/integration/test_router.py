@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from sentrio.cluster.machine.slots import key_slot
+from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster, RouterProcess, free_port, wait_until
 from tests.clusters import OURS, count_blocked, make_cluster
 from tests.servers import node_command

@@ -9,8 +9,8 @@ from functools import partial
 
 import pytest
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.dispatcher import MAX_TOPOLOGY_AGE_NS
+from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import (
     Cluster,
     ClusterNode,

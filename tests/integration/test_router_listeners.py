@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from sentrio.cluster.machine.slots import key_slot
+from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster, RouterProcess
 from tests.clusters import OURS, make_cluster, run_tool
 from tests.wire import NULL, NULL_ARRAY, OK, Client, Push, call

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from sentrio.cluster.machine.slots import key_slot
+from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import RouterProcess
 from tests.clusters import OURS, REAL, make_cluster
 from tests.conftest import require_oracle

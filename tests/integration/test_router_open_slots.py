@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from sentrio.cluster.machine.slots import key_slot
+from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster, RouterProcess, free_port
 from tests.clusters import OURS, REAL, make_cluster
 from tests.conftest import require_oracle

@@ -8,7 +8,7 @@ from functools import partial
 
 import pytest
 
-from sentrio.cluster.machine.slots import key_slot
+from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster, ClusterNode, RouterProcess, wait_until
 from tests.clusters import OURS, REAL, count_blocked, make_cluster
 from tests.conftest import require_oracle

@@ -13,8 +13,8 @@ from pathlib import Path
 import psutil
 import pytest
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.router.router import MIN_POOL_LIMIT
+from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster, RouterProcess, free_port, scale_timeout, wait_until
 from tests.clusters import OURS, REAL, count_blocked, make_cluster
 from tests.conftest import require_oracle

@@ -10,7 +10,7 @@ from typing import Final
 
 import pytest
 
-from sentrio.cluster.machine.slots import key_slot
+from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster, ClusterNode
 from tests.clusters import OURS, REAL, connected, count_blocked, make_cluster
 from tests.conftest import StartServer, require_valkey

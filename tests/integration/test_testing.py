@@ -20,8 +20,8 @@ from redis.exceptions import AuthenticationError, ResponseError, TimeoutError
 from redis.exceptions import ConnectionError as RedisConnectionError
 from redis.retry import Retry
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.node.client.errors import ErrorReply
+from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import (
     NODE,
     SENTINEL,

@@ -12,8 +12,8 @@ import pytest
 import redis.sentinel
 from redis.cluster import RedisCluster
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.node.client.topology import parse_view
+from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import (
     Cluster,
     ClusterNode,

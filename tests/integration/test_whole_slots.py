@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.operator.deployment.slot_jobs import REDIS, VALKEY
+from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import SENTRIO, ClusterNode, scale_timeout, wait_until
 from tests.clusters import Books, nodes_running, plant, requiring_password, run_tool
 from tests.conftest import StartServer, require_newest, require_valkey

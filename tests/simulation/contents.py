@@ -13,7 +13,6 @@ from sentrio.node.types.set.value import Set
 from sentrio.node.types.stream.consumer_group import ConsumerGroup
 from sentrio.node.types.stream.value import Stream
 from sentrio.node.types.zset.value import SortedSet
-from tests.keyspaces import TYPES
 
 
 def describe_data(keyspace: Keyspace) -> dict[str, object]:
@@ -22,11 +21,11 @@ def describe_data(keyspace: Keyspace) -> dict[str, object]:
     for db in keyspace.databases:
         if db.count:
             for key, value, _, _ in db.rows():
-                data[f"{db.index} {key!r}"] = _describe_value(value), db.deadline(key)
+                data[f"{db.index} {key!r}"] = _describe_value(keyspace, value), db.deadline(key)
     return data
 
 
-def _describe_value(value: Value) -> object:
+def _describe_value(keyspace: Keyspace, value: Value) -> object:
     if isinstance(value, bytes | bytearray):
         return bytes(value)
     if isinstance(value, List):
@@ -38,7 +37,7 @@ def _describe_value(value: Value) -> object:
     if isinstance(value, Hash):
         return dict(value.items()), sorted(value.iter_deadlines())
     if not isinstance(value, Stream):
-        return TYPES.value_digest(value)
+        return keyspace.types.value_digest(value)
     entries = [
         (entry.time, entry.sequence, list(entry.words))
         for block in value.blocks

@@ -35,6 +35,7 @@ from tests.simulation.timeline import Timeline
 from tests.simulation.trace import Trace
 from tests.workload.platform import Broken, Contents, Program, compare_data
 from tests.workload.rounds import Workload, draw_deployment
+from tests.workload.search_rounds import SearchWorkload, SyncSearchWorkload
 from tests.workload.sync_rounds import (
     BackupWorkload,
     FailoverWorkload,
@@ -233,6 +234,15 @@ def run_backups(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
 def run_kills(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
     """Kill masters under clients of the router, which must get no error."""
     return run_workload(seed, echo, lambda on: KillWorkload(on, seed))
+
+
+def run_search(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
+    """Like :func:`run_everything` or, for even seeds, :func:`run_synchronous`, with search."""
+    if seed % 2:
+        return run_workload(seed, echo, lambda on: SearchWorkload(draw_deployment(on, seed)))
+    return run_workload(
+        seed, echo, lambda on: SyncSearchWorkload(draw_sync_deployment(on, seed, 0.8))
+    )
 
 
 def run_workload(

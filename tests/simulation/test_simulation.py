@@ -67,12 +67,13 @@ SEEDS = {
     "kills": 1,
     "moves": 1,
     "replication": 12,
+    "search": 1,
     "sentinel": 2,
     "shop": 1,
     "sync": 15,
 }
 FIRST_SEEDS = {"everything-sync": 22}  # a small deployment
-LONG_WORLDS = ("backups", "failovers", "kills", "shop")
+LONG_WORLDS = ("backups", "failovers", "kills", "search", "shop")
 MAX_SEEDS = 150
 MAX_OUTPUT = 20_000
 

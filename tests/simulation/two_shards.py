@@ -16,14 +16,13 @@ from typing import Final
 import trio
 
 from sentrio.cluster.machine.machine import Machine
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.mode.component import ClusterMode
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.login import Credentials
-from sentrio.node.protocol.slots import SLOTS
+from sentrio.node.protocol.slots import SLOTS, key_slot
 from sentrio.node.replication.sync.machine.record import Record
 from tests.simulation.clockwork import run
 from tests.simulation.everything import Node, Simulation

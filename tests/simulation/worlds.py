@@ -17,6 +17,7 @@ from tests.simulation.everything import (
     run_everything,
     run_failovers,
     run_kills,
+    run_search,
     run_shop,
     run_synchronous,
 )
@@ -40,6 +41,7 @@ WORLDS: Final[dict[str, World]] = {
     "kills": run_kills,
     "moves": MovesWorld.run_seed,
     "replication": run_replication,
+    "search": run_search,
     "sentinel": SentinelWorld.run_seed,
     "shop": run_shop,
     "sync": SyncWorld.run_seed,

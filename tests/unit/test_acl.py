@@ -613,7 +613,7 @@ def test_without_an_acl_file(admin: LocalClient) -> None:
 def test_inquiries(admin: LocalClient) -> None:
     categories = admin("ACL", "CAT")
     assert isinstance(categories, list)
-    assert (len(categories), categories[0]) == (21, b"keyspace")
+    assert (len(categories), categories[0]) == (23, b"keyspace")
     assert admin("ACL", "CAT", "TRANSACTION") == [
         b"multi",
         b"discard",

@@ -82,7 +82,8 @@ def test_hello_tells_each_client_its_own(node: LocalServer) -> None:
             told = fields(client, "HELLO", protocol)
             assert told[b"proto"] == protocol
             assert told[b"id"] == client.session.id
-            assert (told[b"mode"], told[b"role"], told[b"modules"]) == (b"cluster", b"master", [])
+            assert (told[b"mode"], told[b"role"]) == (b"cluster", b"master")
+            assert "ReJSON" in repr(told[b"modules"])
 
 
 def test_configuration_is_told_as_it_is_now(node: LocalServer) -> None:

@@ -157,14 +157,8 @@ def test_a_sentinels_version_and_help() -> None:
     assert run("sentinel", "--help").stdout.startswith("Usage: sentrio sentinel /path/to/")
 
 
-@pytest.mark.parametrize(
-    ("line", "reason"),
-    [
-        ("loadmodule /x.so", "Modules are not supported"),
-        ("sentinel myid 1", "sentinel directive while not in sentinel mode"),
-    ],
-)
-def test_what_would_be_unsafe_to_pass_over(tmp_path: Path, line: str, reason: str) -> None:
+def test_what_would_be_unsafe_to_pass_over(tmp_path: Path) -> None:
+    line, reason = "sentinel myid 1", "sentinel directive while not in sentinel mode"
     with pytest.raises(ConfigFileError, match=f"at line 2\n>>> '{re.escape(line)}'") as caught:
         read(tmp_path / "conf", f"hz 20\n{line}\n")
     assert caught.value.reason.startswith(reason)

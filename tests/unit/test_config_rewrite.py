@@ -108,7 +108,7 @@ def test_unreadable_lines_become_comments(config: Config) -> None:
 def test_lines_of_users(config: Config) -> None:
     before = "user a on\nhz 20\nuser b on\nuser default on nopass ~* &* +@all"
     lines = [(b"user default off", False), (b"user new on", True)]
-    config.user_sources.append(lambda: lines)
+    config.statement_sources["user"] = lambda: lines
     after = rewritten(config, before)
     assert after[:4] == ["user default off", "hz 10", "user new on", ""]
     assert rewritten(config, "hz 20")[:3] == [

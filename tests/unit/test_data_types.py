@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
@@ -15,89 +14,56 @@ from sentrio.node.keyspace.observer import KeyspaceObserver
 from sentrio.node.protocol.resp import OK
 from sentrio.node.rdb.codec import Codecs
 from sentrio.node.rdb.format import RdbError
-from sentrio.node.rdb.module import SavedFields, module_codec
+from sentrio.node.rdb.module import module_codec
 from sentrio.node.rdb.payload import dump, load
 from sentrio.node.rdb.reader import RdbReader
 from sentrio.node.rdb.writer import RdbWriter
-from sentrio.node.structures.collection import Collection, Limits
+from sentrio.node.structures.collection import Limits
+from sentrio.node.structures.module_value import ModuleValue
 from tests.inprocess import LocalServer
 from tests.keyspaces import CODECS
-from tests.tally.registration import TALLY_TYPE
 
-ROOT = Path(__file__).resolve().parents[2]
-FIELDS = (-(2**63), 2**64 - 1, 0.1, b"x" * 100)
-
-
-class Row(Collection):
-    def __init__(self, fields: Iterable[object]) -> None:
-        super().__init__(Limits())
-        self.fields = tuple(fields)
-
-    def __len__(self) -> int:
-        return 1
-
-
-def load_row(fields: SavedFields, limits: Limits) -> Row:
-    return Row(
-        [fields.read_integer(), fields.read_integer(), fields.read_float(), fields.read_string()]
-    )
-
-
-def load_list(fields: SavedFields, limits: Limits) -> Row:
-    fields.read_integer()
-    return Row([0] * fields.read_integer())
+ROW = ModuleValue(Limits(), "test-rows", b"x" * 100)
 
 
 def make_codecs(version: int) -> Codecs:
-    return Codecs({Row: module_codec("test-rows", version, lambda row: row.fields, load_row)})
+    def load_row(data: bytes, saved_version: int, limits: Limits) -> ModuleValue:
+        return ModuleValue(limits, ROW.type_name, (data, saved_version))
+
+    codecs = Codecs()
+    codecs.add(module_codec(ROW.type_name, version, lambda row: row.content, load_row), ())
+    return codecs
 
 
 def test_module_values_are_read_as_their_bytes_arrive() -> None:
     chunks: list[bytes] = []
     writer = RdbWriter(make_codecs(1), chunks.append, True, True)
     writer.begin({})
-    writer.entry(b"k", Row(FIELDS), None, None, None)
+    writer.entry(b"k", ROW, None, None, None)
     writer.end()
     reader = RdbReader(make_codecs(2), Limits())
     (record,) = [record for byte in b"".join(chunks) for record in reader.feed(bytes([byte]))]
-    assert isinstance(record.value, Row)
-    assert record.value.fields == FIELDS
+    assert isinstance(record.value, ModuleValue)
+    assert record.value.content == (ROW.content, 1)
 
 
-@pytest.mark.parametrize(
-    ("fields", "codecs", "error"),
-    [
-        (FIELDS, CODECS, "no matching module type 'test-rows'"),
-        (FIELDS, make_codecs(0), "version 1 of module type 'test-rows'"),
-        (FIELDS[:-1], make_codecs(1), "too few fields"),
-        ((*FIELDS, 1), make_codecs(1), "too many fields"),
-        (FIELDS, Codecs({Row: module_codec("test-rows", 1, iter, load_list)}), "out of range"),
-        (FIELDS[::-1], make_codecs(1), "in place of an integer"),
-    ],
-)
-def test_module_values_are_refused(fields: Iterable[object], codecs: Codecs, error: str) -> None:
-    with pytest.raises(RdbError, match=error):
-        load(codecs, dump(make_codecs(1), Row(fields), False), Limits())
+def test_module_values_are_refused() -> None:
+    payload = dump(make_codecs(1), ROW, False)
+    with pytest.raises(RdbError, match="no matching module type 'test-rows'"):
+        load(CODECS, payload, Limits())
+    with_integer = payload.replace(b"xx\0", b"xx\2\7\0")
+    with pytest.raises(RdbError, match="Unexpected field in version 1 of module type 'test-rows'"):
+        load(make_codecs(1), with_integer, Limits(), verify_checksum=False)
 
 
 def test_mistakes_in_a_registration_are_errors() -> None:
-    with pytest.raises(ValueError, match="use 9 letters"):
-        module_codec("short", 0, iter, load_row)
-    with pytest.raises(TypeError, match="cannot save"):
-        dump(make_codecs(0), Row([2**64]), False)
-    with pytest.raises(ValueError, match="both have the name 'tally'"):
-        TypeRegistry([*DATA_TYPES, TALLY_TYPE, TALLY_TYPE])
+    with pytest.raises(ValueError, match="both have the name 'string'"):
+        TypeRegistry([*DATA_TYPES, *DATA_TYPES])
     with pytest.raises(ValueError, match="invalid ACL category 'Rows'"):
         Group("rows", category="Rows")
     declare = Group("rows").command("row", 1, since="1.0.0", summary="", categories="rwos")
     with pytest.raises(ValueError, match="row has the unknown ACL category 'rwos'"):
         declare(lambda ctx, argv: OK)
-
-
-def test_contributing_shows_the_tested_type() -> None:
-    guide = (ROOT / "CONTRIBUTING.md").read_text()
-    for name in ("value", "commands", "codec", "registration"):
-        assert (ROOT / f"tests/tally/{name}.py").read_text() in guide, name
 
 
 class Recorder(KeyspaceObserver):

@@ -256,6 +256,7 @@ def test_no_field_comes_twice(make: Make) -> None:
     text = make().connect()("INFO", "everything")
     assert isinstance(text, bytes)
     names = [line.split(b":")[0] for line in text.splitlines() if b":" in line]
+    names = [name for name in names if name != b"module"]  # one for each, as in Redis
     assert sorted(names) == sorted(set(names))
 
 

@@ -12,12 +12,12 @@ from typing import cast
 
 import pytest
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.mode.slot_keys import SlotIndex
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_table import make_table
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.keyspace.listing import index_keys
+from sentrio.node.protocol.slots import key_slot
 from sentrio.node.structures.collection import Collection, Limits
 from sentrio.node.structures.fields import ALL_BUCKETS, make_fields
 from sentrio.node.types.hash.value import Hash

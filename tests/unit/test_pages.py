@@ -113,6 +113,7 @@ def test_commands_and_options_exist(path: Path) -> None:
             f"`sentrio cluster {name}`" for name in re.findall("^### ([^,]*)$", text, re.MULTILINE)
         )
     directives = {f"--{directive.name}" for directive in make_config().directives()}
+    directives.add("--loadmodule")
     for words in map(str.split, re.findall(r"`(sentrio [^`]+)`", text)):
         name = " ".join(words[:3])
         while name not in COMMANDS:

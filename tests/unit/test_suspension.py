@@ -9,8 +9,8 @@ import pytest
 import trio
 import trio.testing
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.node.engine.component import Component, find_component
+from sentrio.node.protocol.slots import key_slot
 from sentrio.node.replication.replication import UNBLOCKED, Replication
 from sentrio.node.services.clients.pause import PAUSE_WRITE, Pause
 from sentrio.node.services.keys.expiration import Expiration

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from sentrio.cluster.machine.slots import key_slot
+from sentrio.node.protocol.slots import key_slot
 from sentrio.node.rdb.lzf import compress, decompress
 
 

@@ -15,5 +15,6 @@ processes (`tests/chaos/test_everything.py`).
 - :mod:`.rounds`: a run, and the checks after each round of faults.
 
 Synchronous replication promises more. Its deployments, clients, faults and rounds extend these, in
-the modules that begin with ``sync_``, and :mod:`.observations` checks what clients have read.
+the modules that begin with ``sync_``, and :mod:`.observations` checks what clients have read. Those
+that begin with ``search_`` add indexes and queries to both kinds of runs.
 """

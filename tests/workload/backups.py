@@ -11,7 +11,6 @@ from typing import Any, Final
 
 import trio
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.operator.deployment.errors import Refused, find_failure
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.backup.attempts import gather, is_transient
@@ -20,6 +19,7 @@ from sentrio.cluster.operator.tool.backup.servers import Servers
 from sentrio.cluster.operator.tool.backup.snapshot import Snapshot
 from sentrio.node.client.address import Address
 from sentrio.node.client.login import Credentials
+from sentrio.node.protocol.slots import key_slot
 from sentrio.node.rdb.reader import RdbReader
 from sentrio.node.structures.collection import Limits
 from tests.keyspaces import CODECS

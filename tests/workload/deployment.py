@@ -11,7 +11,6 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
@@ -19,7 +18,7 @@ from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.login import Credentials
 from sentrio.node.client.topology import parse_view
-from sentrio.node.protocol.slots import SLOTS
+from sentrio.node.protocol.slots import SLOTS, key_slot
 from tests.workload.platform import CONFIG_FILE, Broken, Platform, Process, Program
 
 TAGS: Final = (b"{a}", b"{b}", b"{c}")

@@ -17,10 +17,9 @@ from typing import Final, Self
 import trio
 
 from sentrio.cluster.machine.election import FIXED_DELAY_MS
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import parse_view
-from sentrio.node.protocol.slots import SLOTS
+from sentrio.node.protocol.slots import SLOTS, key_slot
 from tests.workload.clients import LIBRARY, Client
 from tests.workload.deployment import SETTINGS, TAGS, Cluster, Deployment, NotYet, Shard
 from tests.workload.ledger import Ledger, Outcome

@@ -13,9 +13,9 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import parse_view
+from sentrio.node.protocol.slots import key_slot
 from tests.workload import faults
 from tests.workload.deployment import (
     ENDS_OF_MOVES,

@@ -40,6 +40,10 @@ READ: Final = b"READ"  # a command that changes nothing
 WRITE: Final = b"WRITE"  # a command for one slot, executed on copies of its keys
 FETCH: Final = b"FETCH"  # a key's deadline and value, or null
 APPLY: Final = b"APPLY"  # a command for several slots. Only its changes to this shard's keys count
+# Like APPLY. It replies with the command's encoded reply and, for each given key that has changed,
+# an array of the key, what FETCH would return or an empty string, and its events.
+EXPORT: Final = b"EXPORT"
+ADOPT: Final = b"ADOPT"  # a key and its events from an EXPORT. A GIVE before it has the value
 DEFER: Final = b"DEFER"  # a command that is executed at the commit
 # Wraps the kind and the words of a step that changes nothing. If that is slow, a child executes it,
 # and the reply is a ticket, or the error that all children are busy (`node/engine/proxies.py`).

@@ -20,7 +20,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator
 from typing import Final
 
-from sentrio.cluster.machine.transactions.messages import APPLY, DEFER, WRITE
+from sentrio.cluster.machine.transactions.messages import ADOPT, APPLY, DEFER, EXPORT, WRITE
 
 # How a message is sent.
 PINNED: Final = 0  # to its node, once. If that fails, the reply is an error
@@ -78,7 +78,7 @@ class Step:
         self.argv = argv
         self.slots = [slot]
         self.context = context
-        self.is_write = kind in (WRITE, APPLY, DEFER)
+        self.is_write = kind in (WRITE, APPLY, EXPORT, ADOPT, DEFER)
         self.is_checked = True
         self.is_global = False
         self.is_awaited = True

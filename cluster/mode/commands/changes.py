@@ -571,6 +571,7 @@ class ClusterCommands(ClusterFamily):
             raise ReplyError(b"ERR CLUSTER RESET can't be called with master nodes containing keys")
         was_replica = machine.myself.is_replica
         machine.reset(word == b"hard", cluster.now())
+        cluster.metadata.forget(ctx)  # or they could replace those of the node's next cluster
         if was_replica:
             self._delete_data(ctx)
         return self._changed()

@@ -9,7 +9,6 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine import message
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.mode.commands.family import DISABLED, ClusterFamily
 from sentrio.cluster.mode.commands.topology import TopologyEncoder
 from sentrio.cluster.mode.description import describe_node, describe_nodes
@@ -24,6 +23,7 @@ from sentrio.node.engine.command import Group
 from sentrio.node.engine.information import INFO_CACHE_NS
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import CachedReply, Map, Reply, ReplyError, Verbatim, encode
+from sentrio.node.protocol.slots import key_slot
 
 if TYPE_CHECKING:
     from sentrio.cluster.mode.component import ClusterMode

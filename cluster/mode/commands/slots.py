@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.machine.slots import key_slot, pattern_slot, slot_tag
+from sentrio.cluster.machine.slots import pattern_slot, slot_tag
 from sentrio.cluster.mode.commands.family import ClusterFamily, expand_ranges, parse_slot
 from sentrio.cluster.mode.slot_contents import BATCH_KEYS
 from sentrio.cluster.mode.slot_keys import SlotIndex, slot_index
@@ -25,7 +25,7 @@ from sentrio.node.engine.options import scan_options
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
-from sentrio.node.protocol.slots import SLOTS
+from sentrio.node.protocol.slots import SLOTS, key_slot
 from sentrio.node.services.keys.commands import choose_keys
 
 if TYPE_CHECKING:

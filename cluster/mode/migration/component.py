@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sentrio.cluster.machine.slot_moves import FLUSHED, MigrationDriver, SlotMove, SlotMoves
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.state import ClusterNode
 from sentrio.cluster.mode.migration.dialer import MigrationDialer, Rejected
 from sentrio.cluster.mode.migration.grant_guard import GrantGuard
@@ -38,7 +37,7 @@ from sentrio.node.keyspace.key_index import KeyIndex
 from sentrio.node.migration.migration import Migration
 from sentrio.node.persistence.child import KIND_SLOTS, ChildExit, ForkChild
 from sentrio.node.protocol.resp import Error, encode_request
-from sentrio.node.protocol.slots import iterate_slots
+from sentrio.node.protocol.slots import iterate_slots, key_slot
 from sentrio.node.replication.feed import UNLIMITED
 from sentrio.node.replication.replica import ONLINE, WAIT_BGSAVE_END, Replica
 from sentrio.node.server.barriers import BARRIER_SLOT_MIGRATION
@@ -372,6 +371,11 @@ class SlotMigration(Component, MigrationDriver):
 
     def withhold(self, granted: int, refused: int) -> None:
         self._grants.set(granted, refused)
+
+    @property
+    def leaving(self) -> int:
+        """The slots, as bits, that their target may have taken over by now."""
+        return self._pause.slots | self._grants.granted
 
     def copied_on_write(self, move: SlotMove) -> int:
         """Return how many bytes of memory the move's child has copied."""

@@ -27,14 +27,14 @@ class GrantGuard:
     def __init__(self, engine: Engine, redirector: Redirector) -> None:
         self._engine = engine
         self._redirector = redirector
-        self._granted = 0
+        self.granted = 0
         self._refused = 0
 
     def set(self, granted: int, refused: int) -> None:
         """Withhold exactly the ``granted`` slots, of which ``refused`` are a subset."""
-        if (granted, refused) == (self._granted, self._refused):
+        if (granted, refused) == (self.granted, self._refused):
             return
-        self._granted, self._refused = granted, refused
+        self.granted, self._refused = granted, refused
         self._engine.guards.remove(self.guard)
         if granted:
             self._engine.guards.add(STAGE_ROUTE, self.guard)
@@ -47,7 +47,7 @@ class GrantGuard:
             slot = self._redirector.find_slot(each, words)
             if slot >= 0:
                 slots |= 1 << slot
-        if not slots & self._granted:
+        if not slots & self.granted:
             return None
         if slots & self._refused or session.caller is not None:
             return UNDECIDED

@@ -15,7 +15,6 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.state import NOFAILOVER
 from sentrio.cluster.mode.migration.grant_guard import list_requests
 from sentrio.cluster.mode.migration.other_databases import make_migrate
@@ -25,6 +24,7 @@ from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_ROUTE
 from sentrio.node.engine.reply_marks import ACCESS_WRITE
 from sentrio.node.protocol.resp import Error, Reply, ReplyError
+from sentrio.node.protocol.slots import key_slot
 
 if TYPE_CHECKING:
     from sentrio.cluster.mode.component import ClusterMode

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.transactions.locks import WHOLE_SHARD, Locks
 from sentrio.cluster.machine.transactions.messages import (
     GRANTED,
@@ -24,11 +23,12 @@ from sentrio.cluster.machine.transactions.participant import (
 from sentrio.cluster.mode.migration.dialer import MigrationDialer, Rejected
 from sentrio.cluster.mode.transactions.guard import LockGuard
 from sentrio.cluster.mode.transactions.workspace import LOG_NAME, Workspace
-from sentrio.node.composition import NodeComponents, list_data_groups
+from sentrio.node.composition import DATA_GROUPS, NodeComponents
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_ROUTE
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.protocol.resp import encode_request
+from sentrio.node.protocol.slots import key_slot
 from sentrio.node.replication.sync.availability import SyncState
 from sentrio.node.server.barriers import BARRIER_SLOT_LOCKS
 from sentrio.node.server.waiting import wait_for_script
@@ -54,9 +54,7 @@ class ShardTransactions(Component):
         self._server = server
         self._cluster = cluster
         self._node = node
-        self._workspace = Workspace(
-            engine, list_data_groups(engine.keyspace.types.all), self._find_source
-        )
+        self._workspace = Workspace(engine, DATA_GROUPS, self._find_source)
         self._guard = LockGuard(engine, cluster.redirector, self.participant)
         self._is_guarding = False
         self._is_loaded = False

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from sentrio.node.engine.command import Command, Group
+from sentrio.node.engine.command import MODULE, Command, Group
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.proxies import ROUTER_NAME
 from sentrio.node.engine.session import Session
@@ -53,6 +53,14 @@ class ScratchEngine(KeyspaceObserver):
             self._engine.table.install(group)
         self._engine.command_log.attach(self._log)
         self._session = make_session(self._engine)
+        self._adopt_modules()
+        real.on_modules_changed.append(self._adopt_modules)
+
+    def _adopt_modules(self) -> None:
+        """Share the commands of modules, which reach the data only through their sessions."""
+        for name, command in self._original.table.list_originals().items():
+            if command.flags & MODULE:
+                self._engine.table.lookup[name] = command
 
     def begin(self) -> None:
         """Take the real engine's time and policy. Call this before keys are copied here."""
@@ -62,7 +70,7 @@ class ScratchEngine(KeyspaceObserver):
         keyspace.notify_flags = real.notify_flags
 
     def has(self, command: Command) -> bool:
-        """Return whether a command of the real engine works on data alone."""
+        """Return whether a built-in command of the real engine works on data alone."""
         return (command.container or command).name in self._engine.table.commands
 
     def run(self, client: Session, command: Command, argv: list[bytes]) -> Reply:
@@ -98,6 +106,11 @@ class ScratchEngine(KeyspaceObserver):
                 db = int(argv[1])
             elif argv[0] not in (b"MULTI", b"EXEC"):
                 self.effects.append((db, argv))
+                command = self._engine.table.find(argv)
+                if type(command) is Command and command.spec.group == "stream":
+                    # A change of a consumer group reaches no observer.
+                    for at in command.key_positions(argv):
+                        self.changed[db, argv[at]] = None
 
     def key_changed(self, db: Database, key: bytes) -> None:
         self.changed[db.index, key] = None

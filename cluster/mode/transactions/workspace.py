@@ -13,10 +13,12 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from sentrio.cluster.machine.transactions.messages import (
+    ADOPT,
     APPLY,
     CHECK,
     CONTEXT,
     DEFER,
+    EXPORT,
     FETCH,
     GIVE,
     OFFLOAD,
@@ -37,11 +39,11 @@ from sentrio.node.engine.meter import OVERSIZED, is_oversized
 from sentrio.node.engine.offloading import COPY_NS, LIST_NS, offload, offload_elements
 from sentrio.node.engine.proxies import CROWDED, TICKET, is_shared
 from sentrio.node.engine.session import GATE_RESTRICTED, Session
-from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM
-from sentrio.node.protocol.resp import Error, Reply, ReplyError, encode, encode_error
+from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM, Database
+from sentrio.node.protocol.resp import OK, Error, Reply, ReplyError, encode, encode_error
 from sentrio.node.rdb.payload import dump, load
 from sentrio.node.services.clients.connection import WRONG_PASSWORD
-from sentrio.node.structures.collection import Collection
+from sentrio.node.structures.collection import Collection, Value
 
 LOG_NAME: Final = b"sentrio-transactions"
 
@@ -137,13 +139,15 @@ class Workspace:
     def _run(self, part: TransactionPart, kind: bytes, argv: list[bytes]) -> Reply:
         if kind == FETCH:
             return self._fetch(part, argv[0])
+        if kind == ADOPT:
+            return self._adopt(part, argv[0], argv[1:])
         command = self._admit(argv, kind != CHECK)
         if kind == READ:
             return self._read(part, command, argv)
         if kind == WRITE:
             return self._write(part, command, argv)
-        if kind == APPLY:
-            return self._apply(part, command, argv)
+        if kind in (APPLY, EXPORT):
+            return self._apply(part, command, argv, kind == EXPORT)
         if kind != CHECK:
             raise ValueError(f"the step {kind!r} is unknown")
         return self._check(command, argv)
@@ -375,9 +379,11 @@ class Workspace:
             return None
         if isinstance(value, Collection):
             offload_elements(self._session, value, len(value), LIST_NS)
-        return b"%d:%b" % (db.deadline(key) or 0, dump(db.keyspace.types.codecs, value, False))
+        return _serialize(db, key, value)
 
-    def _apply(self, part: TransactionPart, command: Command, argv: list[bytes]) -> Reply:
+    def _apply(
+        self, part: TransactionPart, command: Command, argv: list[bytes], exports: bool = False
+    ) -> Reply:
         """Execute a command on copies of all its keys, and keep the new values of this shard's."""
         drafts = self._get_drafts(part)
         isolated = self._get_engine(True)
@@ -399,11 +405,38 @@ class Workspace:
                     if key not in self._given:
                         self._keep_value(part, isolated, db, key)
                 self._add_events(part, isolated)
+            if exports:
+                reply = [self._encode(reply), *self._list_exports(isolated)]
         finally:
             isolated.clear()
             self._given = {}
             self._used = []
         return reply
+
+    def _list_exports(self, isolated: ScratchEngine) -> list[list[bytes]]:
+        exports: dict[bytes, list[bytes]] = {}
+        for index, key in isolated.changed:
+            if key in self._given:
+                db = isolated.keyspace.databases[index]
+                value = db.stored(key)
+                exports[key] = [key, b"" if value is None else _serialize(db, key, value)]
+        for _, key, event in isolated.events:
+            if key in exports:
+                exports[key].append(event)
+        return list(exports.values())
+
+    def _adopt(self, part: TransactionPart, key: bytes, events: list[bytes]) -> Reply:
+        """Give a key the value that a command at another shard has left, or delete it."""
+        fetched = self._given.pop(key, b"")
+        self._admit([b"RESTORE", key, b"0", b""] if fetched else [b"DEL", key])
+        db = self._session.db.index
+        isolated = self._get_engine(True)
+        if fetched:
+            self._load(isolated, key, fetched)
+        self._keep_value(part, isolated, db, key)
+        for event in events:
+            self._add_change(part, EVENT, db, [key, event])
+        return OK
 
     def _load(self, isolated: ScratchEngine, key: bytes, fetched: bytes) -> None:
         keyspace = isolated.keyspace
@@ -424,7 +457,7 @@ class Workspace:
             payload = dump(isolated.keyspace.types.codecs, value, False)
             effect = [b"RESTORE", key, b"%d" % (deadline or 0), payload, b"REPLACE", b"ABSTTL"]
         self._add_change(part, EFFECT, db, effect)
-        self._drafts[part.txid].replace(db, key, value, deadline)
+        self._get_drafts(part).replace(db, key, value, deadline)
 
     # The end.
 
@@ -483,6 +516,10 @@ class Workspace:
         drafts = self._drafts.pop(part.txid, None)
         if drafts is not None:
             drafts.discard()
+
+
+def _serialize(db: Database, key: bytes, value: Value) -> bytes:
+    return b"%d:%b" % (db.deadline(key) or 0, dump(db.keyspace.types.codecs, value, False))
 
 
 def _refuse(text: bytes) -> StepRefused:

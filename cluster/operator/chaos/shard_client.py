@@ -7,7 +7,6 @@ from collections.abc import Iterable
 
 import trio
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.operator.chaos.history import MasterChange
 from sentrio.cluster.operator.chaos.master_client import MasterClient
 from sentrio.cluster.operator.deployment.errors import Refused
@@ -16,6 +15,7 @@ from sentrio.cluster.operator.deployment.topology import Topology
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import Unreachable
 from sentrio.node.client.topology import View
+from sentrio.node.protocol.slots import key_slot
 
 
 def find_tag(slots: Iterable[int]) -> str:

@@ -9,7 +9,6 @@ from typing import Final, NamedTuple
 
 import trio
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.observer.observer import DeploymentObserver
@@ -17,7 +16,9 @@ from sentrio.cluster.operator.observer.survey import NodeStatus
 from sentrio.node.client.address import Address, parse_address
 from sentrio.node.client.codec import Reply, Request, Word
 from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.protocol.slots import key_slot
 
+DOCUMENT_KIND: Final = "ReJSON-RL"
 LENGTH_COMMANDS: Final = {
     "string": "STRLEN",
     "hash": "HLEN",

@@ -11,7 +11,14 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from sentrio.cluster.operator.console.keyspace import KeyFacts, Keyspace, check_replies
+import msgspec
+
+from sentrio.cluster.operator.console.keyspace import (
+    DOCUMENT_KIND,
+    KeyFacts,
+    Keyspace,
+    check_replies,
+)
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.node.client.codec import Reply, Request, parse_pairs
 from sentrio.node.client.errors import ErrorReply
@@ -19,6 +26,7 @@ from sentrio.node.client.errors import ErrorReply
 PAGE_ELEMENTS: Final = 50
 PAGE_BYTES: Final = 1 << 20
 STRING_PAGE_BYTES: Final = 8192
+DOCUMENT_PAGE_LINES: Final = 200
 MAX_HASH_VALUE_BYTES: Final = 16384
 MAX_GROUPS: Final = 50
 
@@ -54,6 +62,7 @@ class ValueReader:
             "list": self._read_list,
             "set": self._read_set,
             "zset": self._read_sorted_set,
+            DOCUMENT_KIND: self._read_document,
         }
         if self._facts.kind not in readers:
             raise Refused(f"There is no viewer for the type {self._facts.kind}. Use the prompt.")
@@ -97,6 +106,16 @@ class ValueReader:
     async def _read_string(self, offset: int) -> ValuePage:
         data = await self._call("GETRANGE", self._name, offset, offset + STRING_PAGE_BYTES - 1)
         return ValuePage(("Value",), [[data]], self._advance(offset, STRING_PAGE_BYTES))
+
+    async def _read_document(self, offset: int) -> ValuePage:
+        """Return some lines of the indented text."""
+        if (self._facts.memory or 0) > PAGE_BYTES:
+            raise Refused("The document is too large to show. Use JSON.GET with a path.")
+        text: bytes | None = await self._call("JSON.GET", self._name)
+        lines = msgspec.json.format(text).splitlines() if text else []
+        end = offset + DOCUMENT_PAGE_LINES
+        page = b"\n".join(lines[offset:end])
+        return ValuePage(("Value",), [[page]], str(end) if end < len(lines) else "")
 
     async def _read_list(self, offset: int) -> ValuePage:
         count = self._count()

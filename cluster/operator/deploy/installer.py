@@ -77,7 +77,7 @@ SYSTEMD_PROGRAM: Final = r"""
 if [ -n "$source" ]; then
     release=@releases/$(date -u +%Y%m%d-%H%M%S)
     echo "Installing $source into $release"
-    if ! { python3 -m venv "$release" && "$release/bin/pip" install --quiet "$source"; }; then
+    if ! { python3 -m venv "$release" && "$release/bin/pip" install -q "${source}[search]"; }; then
         rm -rf "$release"
         fail "Nothing was changed. The installation needs Python 3.11 or later with venv."
     fi

@@ -1,8 +1,8 @@
 """Finds keys that a target server cannot load, before any key is transferred.
 
-Redis 8 and servers with modules have types that Sentrio lacks, and older servers cannot read hashes
-with fields that expire. A move would stop at the first such key, with its slot open, and a replica
-would never load its snapshot.
+Redis 8 and servers with modules have types that Sentrio lacks, older servers cannot read hashes
+with fields that expire, and JSON documents need a module. A move would stop at the first such key,
+with its slot open, and a replica would never load its snapshot.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Container, Iterable, Sequence
 from typing import Final, TypeAlias
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.topology import Member, Topology
@@ -22,14 +21,20 @@ from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import parse_info
+from sentrio.node.protocol.slots import key_slot
 from sentrio.node.rdb.format import HASH_LISTPACK_EX, HASH_METADATA, VALKEY_HASH
 
 Check: TypeAlias = Callable[[AsyncConnection, Container[int]], Awaitable[None]]
 """Raises Refused if the connection's database has unreadable keys in these slots, and Failed or
 Unreachable if it cannot tell."""
 
+DOCUMENT_TYPE: Final = "ReJSON-RL"
+# The module in INFO, as Redis and Valkey call it.
+JSON_MODULE: Final = re.compile(rb"module:name=(ReJSON|json),")
 # The replies to TYPE for keys that can move. `none`: the key has just been deleted.
-READABLE: Final = frozenset((b"string", b"list", b"set", b"zset", b"hash", b"stream", b"none"))
+READABLE: Final = frozenset(
+    (b"string", b"list", b"set", b"zset", b"hash", b"stream", DOCUMENT_TYPE.encode(), b"none")
+)
 FIRST_WITH_MORE_TYPES: Final = 8  # major version of Redis
 # Minimum versions, by INFO field. Valkey comes first, since it also reports `redis_version`.
 FIRST_WITH_EXPIRING_FIELDS: Final = {"valkey_version": (9,), "redis_version": (7, 4)}
@@ -59,8 +64,8 @@ async def check_transfers(
     leaving: dict[str, dict[Check, set[int]]] = defaultdict(lambda: defaultdict(set))
     for source, target, slots in transfers:
         async with pool.connected(target) as connection:
-            check = await choose_check(connection)
-        if check is not None:
+            checks = await choose_checks(connection)
+        for check in checks:
             sources[source.id] = source
             leaving[source.id][check].update(slots)
     for database, holders in (await pool.find_databases(sources.values())).items():
@@ -70,17 +75,37 @@ async def check_transfers(
                     await check(connection, slots)
 
 
-async def choose_check(target: AsyncConnection) -> Check | None:
-    """Return the check for keys that go to this server, if any. Raises Unreachable."""
+async def choose_checks(target: AsyncConnection) -> list[Check]:
+    """Return the checks for keys that go to this server. Raises Unreachable."""
     (reply,) = await target.pipeline([["INFO", "server"]])
     about = parse_info(reply)
     if "sentrio_version" in about:
-        return _refuse_other_types
+        return [_refuse_other_types]
+    checks: list[Check] = [] if await _has_json(target) else [_refuse_documents]
     for field, first in FIRST_WITH_EXPIRING_FIELDS.items():
         if field in about:
             version = tuple(int(number) for number in re.findall(r"\d+", about[field]))
-            return _refuse_expiring_fields if version < first else None
-    return None
+            return [*checks, _refuse_expiring_fields] if version < first else checks
+    return checks
+
+
+async def _has_json(server: AsyncConnection) -> bool:
+    (reply,) = await server.pipeline([["INFO", "modules"]])
+    return isinstance(reply, bytes) and JSON_MODULE.search(reply) is not None
+
+
+async def _refuse_documents(source: AsyncConnection, slots: Container[int]) -> None:
+    """Scan for JSON documents, if the source may have any."""
+    if not await _has_json(source):
+        return
+    found = await _find(
+        source, slots, "TYPE", lambda kind: b"" if kind == b"none" else kind, "TYPE", DOCUMENT_TYPE
+    )
+    if found:
+        raise Refused(
+            f"{source.address} has JSON documents, which the target cannot read: "
+            f"{format_typed_keys(found)}. Load the JSON module there, or delete them first."
+        )
 
 
 async def _refuse_other_types(source: AsyncConnection, slots: Container[int]) -> None:

@@ -8,7 +8,6 @@ from typing import Any, Final
 
 import trio
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
@@ -20,7 +19,7 @@ from sentrio.cluster.operator.deployment.retries import (
 )
 from sentrio.cluster.operator.deployment.topology import Topology
 from sentrio.cluster.operator.tool.batches import KeyBatch, RoundSizer, take_round
-from sentrio.cluster.operator.tool.data_types import Check, choose_check
+from sentrio.cluster.operator.tool.data_types import Check, choose_checks
 from sentrio.cluster.operator.tool.libraries import copy_libraries, read_libraries
 from sentrio.cluster.operator.tool.membership import survey_healthy
 from sentrio.cluster.operator.tool.move_options import MoveOptions
@@ -32,6 +31,7 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import count_keys, parse_info
 from sentrio.node.client.login import Credentials
+from sentrio.node.protocol.slots import key_slot
 from sentrio.node.system.network import Connector
 
 SCAN_COUNT: Final = 1000
@@ -115,8 +115,8 @@ async def _check_types(
     wanted: dict[Check, set[int]] = {}
     for master in topology.masters():
         async with pool.connected(master.address) as connection:
-            check = await choose_check(connection)
-        if check is not None and master.me.slots:
+            checks = await choose_checks(connection)
+        for check in checks if master.me.slots else ():
             wanted.setdefault(check, set()).update(master.me.slot_set)
     for check, slots in wanted.items():
         for source in sources:

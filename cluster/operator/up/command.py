@@ -41,6 +41,7 @@ from sentrio.cluster.operator.up.launch import launch
 from sentrio.cluster.operator.up.options import (
     find_given,
     make_plan,
+    parse_directives,
     parse_optional_port,
     parse_port,
 )
@@ -206,7 +207,7 @@ def folder_option(help: str) -> Callable[[Callable[..., None]], Callable[..., No
     metavar="PORT|all",
     help="In a running cluster, start a node or sentinel that was killed, or all of them.",
 )
-@click.argument("directives", nargs=-1, type=click.UNPROCESSED)
+@click.argument("directives", nargs=-1, type=click.UNPROCESSED, callback=parse_directives)
 @click.pass_context
 def up(
     context: click.Context,

@@ -22,6 +22,7 @@ from sentrio.cluster.operator.tool.layout import MIN_MASTERS
 from sentrio.cluster.operator.up.ports import find_ports
 from sentrio.node.client.address import LOOPBACK
 from sentrio.node.config import make_config
+from sentrio.node.config.modules import is_module_directive, resolve_module_options
 from sentrio.node.config.settings import STATEMENTS
 from sentrio.node.protocol.ports import MAX_PORT
 
@@ -42,6 +43,11 @@ def parse_optional_port(_: click.Context, __: click.Parameter, value: str) -> in
     if not value.isdecimal() or not 1 <= int(value) <= MAX_PORT:
         raise click.BadParameter(f"'{value}' is neither a port, `auto` nor `no`.")
     return int(value)
+
+
+def parse_directives(_: click.Context, __: click.Parameter, words: Sequence[str]) -> Sequence[str]:
+    """Return the directives as the nodes need them, which run in folders of their own."""
+    return tuple(resolve_module_options(words))
 
 
 def find_given(context: click.Context, options: Mapping[str, Any]) -> dict[str, Any]:
@@ -132,7 +138,7 @@ def check_directives(context: click.Context, words: Sequence[str], known: bool) 
         name = word[2:]
         if not known or not word.startswith("--") or name in ("", *STATEMENTS):
             continue
-        if config.find(name) is not None:
+        if config.find(name) is not None or is_module_directive(name):
             continue
         options = [option for each in context.command.params for option in each.opts]
         names = [f"--{directive.name}" for directive in config.directives()]

@@ -10,13 +10,13 @@ from collections.abc import Callable, Generator
 from functools import partial
 from typing import Final
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.transactions.messages import CHECK, READ, WRITE
 from sentrio.cluster.machine.transactions.steps import Execution, Plan, Round, Step, reply_with
 from sentrio.cluster.router.cross_slot.keys import find_error, merge_replies
 from sentrio.cluster.router.encoded import NULLS, read_items, read_number, read_text, write_items
 from sentrio.node.engine.command import Command
 from sentrio.node.protocol.resp import NULL_ARRAY, ReplyError, encode, encode_error
+from sentrio.node.protocol.slots import key_slot
 from sentrio.node.types.list.commands import ListMoveOptions
 
 ElementPlan = Callable[[Execution, Command, list[bytes], list[int]], Plan]

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.transactions.messages import (
+    ADOPT,
     APPLY,
     CHECK,
+    EXPORT,
     FETCH,
     GIVE,
     READ,
     USE,
     WRITE,
+    StepRefused,
 )
 from sentrio.cluster.machine.transactions.steps import Execution, Finish, Plan, Step, reply_with
 from sentrio.cluster.router.encoded import NULLS, read_items, read_number, read_text, write_items
@@ -21,6 +23,7 @@ from sentrio.node.engine import command as commands
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.protocol.replies import ERROR
+from sentrio.node.protocol.slots import key_slot
 from sentrio.node.services.keys.sort import SortPattern
 
 CHUNK_BYTES: Final = 512 * 1024  # of a value, so that no `proto-max-bulk-len` is too low
@@ -121,6 +124,7 @@ def plan_on_copies(
     """Execute a command at each shard that it changes, with copies of the other shards' keys.
 
     One that only reads runs at the shard of its first key. It may read the ``unnamed`` keys, too.
+    So does a module's write, since it need not be deterministic. The others adopt its results.
     """
     named = command.keys_with_flags(argv)
     first = argv[named[0][0]]
@@ -128,6 +132,9 @@ def plan_on_copies(
     if command.flags & commands.WRITE:
         changed = [argv[at] for at, flags in named if "RO" not in flags]
     runners = {execution.group(key_slot(key)): key_slot(key) for key in changed or [first]}
+    kind = APPLY
+    if command.flags & commands.MODULE and len(runners) > 1:
+        kind, runners = EXPORT, {execution.group(key_slot(first)): key_slot(first)}
     keys = dict.fromkeys([argv[at] for at, _ in named] + unnamed)
     # The former value of a key that is overwritten in any case does not matter.
     inputs = {argv[at] for at, flags in named if not ("OW" in flags and "update" in flags)}
@@ -150,7 +157,7 @@ def plan_on_copies(
         steps += [execution.make(GIVE, [key, *_cut(fetches.get(key))], slot) for key in foreign]
         if unnamed and local:
             steps.append(execution.make(USE, local, slot))
-        step = execution.make(READ if is_in_place else APPLY, argv, slot)
+        step = execution.make(READ if is_in_place else kind, argv, slot)
         step.slots = [key_slot(key) for key in local]
         step.is_write = bool(changed)
         step.may_offload = execution.may_offload
@@ -161,14 +168,34 @@ def plan_on_copies(
             execution.defer(step)  # so that no writer waits for the result
     else:
         yield from execution.run(steps)
+    if kind == EXPORT:
+        return (yield from _plan_adoption(execution, applied[0]))
     return merge_replies(applied, take_first)
+
+
+def _plan_adoption(execution: Execution, export: Step) -> Plan:
+    """Bring the keys that an EXPORT has changed back to their shards."""
+    if error := find_error([export]):
+        raise StepRefused(error)  # the results are too large, so no shard may keep its own
+    reply, *changes = read_items(export.reply)
+    steps: list[Step] = []
+    for change in changes:
+        key, value, *events = [read_text(item) for item in read_items(change)]
+        steps.append(execution.make(GIVE, [key, *_split_value(value)], key_slot(key), False))
+        steps.append(execution.make(ADOPT, [key, *events], key_slot(key), False))
+    if steps:
+        yield from execution.run(steps)
+    return reply_with(read_text(reply))
 
 
 def _cut(fetch: Step | None) -> list[bytes]:
     """Return the chunks of a fetched key. One that is missing or not needed has none."""
     if fetch is None or fetch.reply in NULLS:
         return []
-    text = read_text(fetch.reply)
+    return _split_value(read_text(fetch.reply))
+
+
+def _split_value(text: bytes) -> list[bytes]:
     return [text[at : at + CHUNK_BYTES] for at in range(0, len(text), CHUNK_BYTES)]
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.transactions.coordinator import AttemptFailed
 from sentrio.cluster.machine.transactions.messages import CHECK, DEFER, READ, WRITE, StepRefused
 from sentrio.cluster.machine.transactions.steps import (
@@ -27,6 +26,7 @@ from sentrio.cluster.router.merging import Merge, take_first
 from sentrio.node.engine import command as commands
 from sentrio.node.engine.command import Command
 from sentrio.node.protocol.number import parse_integer
+from sentrio.node.protocol.slots import key_slot
 
 if TYPE_CHECKING:
     from sentrio.cluster.router.broadcasting import Broadcasting

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import greenlet
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.transactions.coordinator import AttemptFailed
 from sentrio.cluster.machine.transactions.messages import CHECK, DEFER, READ, StepRefused
 from sentrio.cluster.machine.transactions.steps import (
@@ -37,6 +36,7 @@ from sentrio.node.engine.command import MAY_REPLICATE, NOSCRIPT, READONLY, WRITE
 from sentrio.node.lua.conversion import CompileError, Value, make_error, make_value
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import Encoded, Error, ReplyError, Status, encode, encode_error
+from sentrio.node.protocol.slots import key_slot
 from sentrio.node.scripting.api import TARGETS, Api
 from sentrio.node.scripting.flags import NO_WRITES, parse_script_shebang
 from sentrio.node.scripting.libraries import LibraryCompiler

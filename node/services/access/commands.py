@@ -42,7 +42,7 @@ from sentrio.node.services.clients.description import describe
 from sentrio.node.system.replacement import read_file, replace_file
 
 if TYPE_CHECKING:
-    from sentrio.node.engine.session import Session
+    from sentrio.node.engine.session import GATE_RESTRICTED, Session
     from sentrio.node.server.server import Server
 
 GROUP: Final = Group("server")
@@ -114,10 +114,17 @@ class AccessControl(Component):
     def _configure(self) -> None:
         self.users.all_channels = self._config.text("acl-pubsub-default") == "allchannels"
 
+    def _update_commands(self) -> None:
+        self.users.use_commands(self.engine.table.list_originals())
+        for session in self.engine.sessions.values():
+            if not (session.user.unlimited or session.is_replaying):
+                session.set_gate(GATE_RESTRICTED, True)
+
     def installed(self) -> None:
         """Define the users. Raises ConfigFileError or CannotStart."""
-        self.users.commands = dict(self.engine.table.commands)
-        self._config.user_sources.append(self.describe_users)
+        self._update_commands()
+        self.engine.on_modules_changed.append(self._update_commands)
+        self._config.statement_sources["user"] = self.describe_users
         statements = self._config.statements("user")
         if self._config.text("aclfile"):
             if statements:

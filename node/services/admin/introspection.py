@@ -59,12 +59,15 @@ HELP: Final = (
 class Introspection(Component):
     """The COMMAND command.
 
-    Client libraries request all commands when they connect, so the encoded replies are cached. They
-    stay valid because commands are only added while the server is being built.
+    Client libraries request all commands when they connect, so the encoded replies are cached.
     """
 
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
+        self._reset_caches()
+        self.engine.on_modules_changed.append(self._reset_caches)
+
+    def _reset_caches(self) -> None:
         self._arguments: dict[Command, list[Argument]] = {}
         # The encoded replies for all commands, by protocol.
         self._descriptions: dict[int, Encoded] = {}
@@ -140,8 +143,10 @@ class Introspection(Component):
             matches = compile_pattern(argv[4], True)
             return [command.name for command in self.engine.table.walk() if matches(command.name)]
         if kind == b"module":
-            # Modules are not supported.
-            return []
+            name = argv[4].decode("latin-1")
+            return [
+                each.name for each in self.engine.table.walk() if name and each.spec.module == name
+            ]
         raise ReplyError(SYNTAX_ERROR)
 
     @GROUP.command(
@@ -297,6 +302,8 @@ class Introspection(Component):
         ]
         if spec.complexity:
             items += (b"complexity", spec.complexity.encode())
+        if spec.module:
+            items += (b"module", spec.module.encode())
         if spec.doc_flags:
             items += (b"doc_flags", _names(spec.doc_flags))
         if spec.deprecated_since:

@@ -77,7 +77,9 @@ def is_valid_name(text: bytes) -> bool:
     return not text.translate(None, GRAPHIC)
 
 
-def _make_greeting(protocol: int, mode: bytes, role: bytes, zone: bytes) -> list[bytes]:
+def _make_greeting(
+    protocol: int, mode: bytes, role: bytes, zone: bytes, modules: list[Reply]
+) -> list[bytes]:
     """Return HELLO's encoded reply as two parts. The client's ID goes between them."""
     gap = b"\0"
     items: list[Reply] = [
@@ -87,10 +89,10 @@ def _make_greeting(protocol: int, mode: bytes, role: bytes, zone: bytes) -> list
         *(b"id", Encoded(gap)),
         *(b"mode", mode),
         *([b"role", role] if role else []),
-        *(b"modules", []),
+        *(b"modules", modules),
         *([b"availability_zone", zone] if zone else []),
     ]
-    return encode(Map(items), protocol).split(gap)
+    return encode(Map(items), protocol).split(gap, 1)
 
 
 def set_client_name(hub: Hub, session: Session, name: bytes) -> None:
@@ -123,6 +125,7 @@ class Connections(Component):
         # HELLO's reply before and after the client's ID, by protocol, mode, role and zone.
         self._greetings: dict[tuple[int, bytes, bytes, bytes], list[bytes]] = {}
         server.config.on_change(("protected-mode", "availability-zone"), self._configure)
+        self.engine.on_modules_changed.append(self._configure)
         server.config.on_set("requirepass", self._set_password)
         self._configure()
         self._set_password()
@@ -283,7 +286,9 @@ class Connections(Component):
         cache_key = (protocol, self._mode, role, self._zone)
         greeting = self._greetings.get(cache_key)
         if greeting is None:
-            greeting = self._greetings[cache_key] = _make_greeting(*cache_key)
+            greeting = self._greetings[cache_key] = _make_greeting(
+                protocol, self._mode, role, self._zone, self.engine.modules
+            )
         return Encoded(b"%b:%d\r\n%b" % (greeting[0], ctx.id, greeting[1]))
 
     @GROUP.command(

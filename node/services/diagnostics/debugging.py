@@ -228,6 +228,8 @@ class Debugging(Component):
 
     def _protect(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Return the error if the client may not use DEBUG. This check precedes even MULTI."""
+        if command.name != b"debug":
+            return None
         return None if self._allowed == "local" and session.socket.is_local else Error(NOT_ALLOWED)
 
     @GROUP.command(

@@ -62,6 +62,10 @@ class Information(Component):
         self.offered = offered
         self._formatter: InfoFormatter | None = None
         self._cached: CachedInfo | None = None
+        self.engine.on_modules_changed.append(self._reset_sections)
+
+    def _reset_sections(self) -> None:
+        self._formatter = None
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
@@ -74,7 +78,6 @@ class Information(Component):
             Section("Stats", stats.collect_counts),
             Section("Stats", stats.collect_rates, watch=stats.watch_rates),
             Section("CPU", stats.collect_processor, watch=int),
-            Section("Modules", list, watch=int),
             Section("Commandstats", stats.collect_commands, default=False),
             Section("Errorstats", stats.collect_errors),
             Section("Latencystats", stats.collect_latencies, default=False),

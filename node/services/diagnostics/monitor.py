@@ -14,7 +14,13 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.engine.command import ADMIN, SKIP_MONITOR, Command, Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.proxies import ROUTER_NAME, is_internal
-from sentrio.node.engine.session import GATE_NO_KEYSPACE, GATE_REPLY, REPLY_OFF, Session
+from sentrio.node.engine.session import (
+    GATE_NO_KEYSPACE,
+    GATE_REPLY,
+    MODULE_ADDRESS,
+    REPLY_OFF,
+    Session,
+)
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
 from sentrio.node.protocol.words import quote
 
@@ -90,7 +96,7 @@ def format_line(session: Session, database: int, argv: list[bytes]) -> bytes:
     """Return the encoded line about a client's request, with the current time."""
     microseconds = int(session.engine.clock.wall() * 1_000_000)
     source = session.socket.address
-    if not session.id:
+    if not session.id and source != MODULE_ADDRESS:
         source = b"lua"  # the client of commands that scripts call
     elif session.socket.is_unix:
         source = b"unix:" + source.removesuffix(b":0")

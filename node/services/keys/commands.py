@@ -455,6 +455,8 @@ def _flush(ctx: Session, argv: list[bytes], databases: list[Database]) -> Reply:
     if len(argv) > 2 or mode not in (b"SYNC", b"ASYNC"):
         raise ReplyError(SYNTAX_ERROR)
     keyspace = ctx.engine.keyspace
+    for notify in ctx.engine.observers.flushes:
+        notify(ctx, databases)
     keyspace.dirty += keyspace.flush(databases)
     if mode == b"SYNC":
         while not keyspace.trash.drain(4096):

@@ -27,6 +27,7 @@ from sentrio.node.protocol.resp import NO_REPLY, Error, Reply, ReplyError
 from sentrio.node.server.connection import Connection
 from sentrio.node.server.waiting import wait_for_script
 from sentrio.node.services.slow_reads.child import ReadChild
+from sentrio.node.services.slow_reads.computation import Computation
 from sentrio.node.services.slow_reads.execution import Work, execute
 from sentrio.node.services.slow_reads.relay import Relay
 from sentrio.node.system.cgroup import find_memory_limit
@@ -64,7 +65,7 @@ class SlowReads(Component):
         self._start_child = start_child
         self._max_children = 0
         self._max_memory = 0
-        self._running: dict[Relay, None] = {}
+        self._running: dict[Relay | Computation, None] = {}
         self._tickets: dict[bytes, Relay] = {}  # the running reads that no proxy has claimed yet
         # The reads without a child, in order, each with whether CLIENT CACHING applies to it.
         self._waiting: dict[Wait, bool] = {}
@@ -103,6 +104,17 @@ class SlowReads(Component):
             return False
         if session.blocked is not None and session.blocked not in self._waiting:
             return False  # XREAD has been woken, within the command that added the entries
+        return self.is_worthwhile(cost_ns)
+
+    def has_room(self) -> bool:
+        """Return whether a read that cannot queue for a child would get one now."""
+        if len(self._running) < self._max_children and not self._waiting:
+            return True
+        self._crowded_ns = self.engine.ended_ns
+        return False
+
+    def is_worthwhile(self, cost_ns: int) -> bool:
+        """Return whether a fork would block for less time than a read."""
         engine = self.engine
         fork_ns = engine.keyspace.used_memory // FORKED_BYTES_PER_NS
         return cost_ns > fork_ns or not engine.offloading.threshold_ns
@@ -137,8 +149,7 @@ class SlowReads(Component):
         read: Callable[[], Reply],
     ) -> Reply:
         """Fork a child for a proxy, and return a ticket. Return CROWDED, or None if that fails."""
-        if len(self._running) >= self._max_children or self._waiting:
-            self._crowded_ns = self.engine.ended_ns
+        if not self.has_room():
             return CROWDED
         relay = self._fork(proxy, session, command, argv, read)
         if relay is None:
@@ -146,6 +157,26 @@ class SlowReads(Component):
         ticket = b"%032x" % self.engine.keyspace.random.getrandbits(128)
         self._tickets[ticket] = relay
         return Error(TICKET + ticket)
+
+    def compute(
+        self,
+        session: Session,
+        command: Command,
+        read: Callable[[], bytes],
+        on_result: Callable[[bytes | Error], None],
+    ) -> Callable[[], None] | None:
+        """Fork a child for the server's own use. Return what cancels it, or None if that fails."""
+
+        def end(computation: Computation, result: bytes | Error) -> None:
+            self._release(computation)
+            on_result(result)
+
+        child = self._spawn(session, command, read)
+        if child is None:
+            return None
+        computation = Computation(self.engine, command, child, end)
+        self._running[computation] = None
+        return partial(computation.fail, CANCELLED)
 
     def claim(self, session: Session, argv: list[bytes], ticket: bytes) -> Reply:
         """Send a ticket's reply to another connection of the same user. Raises ReplyError."""
@@ -181,6 +212,16 @@ class SlowReads(Component):
         read: Callable[[], Reply],
     ) -> Relay | None:
         """Start the child of a read that ``client`` has sent, and that ``session`` executes."""
+        child = self._spawn(session, command, read)
+        if child is None:
+            return None
+        relay = Relay(client, command, argv, child, self._release)
+        self._running[relay] = None
+        return relay
+
+    def _spawn(
+        self, session: Session, command: Command, read: Callable[[], Reply]
+    ) -> ReadChild | None:
         engine = self.engine
         work = partial(execute, session, command, read, engine.keyspace.random.getrandbits(64))
         began_ns = engine.clock.monotonic_ns()
@@ -198,13 +239,14 @@ class SlowReads(Component):
             return None
         engine.keyspace.set_shared(True, child)
         engine.observers.report_stall(b"fork", engine.clock.monotonic_ns() - began_ns)
-        relay = Relay(client, command, argv, child, self._release)
-        self._running[relay] = None
         self._total += 1
         self._has_children.set()
-        return relay
+        return child
 
-    def _release(self, relay: Relay) -> None:
+    def _list_relays(self) -> list[Relay]:
+        return [each for each in self._running if isinstance(each, Relay)]
+
+    def _release(self, relay: Relay | Computation) -> None:
         del self._running[relay]
         self._tickets = {name: each for name, each in self._tickets.items() if each is not relay}
         relay.child.close()
@@ -228,7 +270,7 @@ class SlowReads(Component):
                 await self._start_waiting()
         finally:
             for relay in list(self._running):
-                if relay.connection is not None:
+                if isinstance(relay, Relay) and relay.connection is not None:
                     relay.connection.close()
                 relay.fail(CANCELLED)
             self._reap(wait=True)
@@ -272,10 +314,10 @@ class SlowReads(Component):
                 self.engine.blocking.finish(wait, CANCELLED)
                 wait.session.send_deferred()
             self._limit_messages(wait.session)
-        for relay in list(self._running):
+        for relay in self._list_relays():
             self._check(relay, now_ns, min(elapsed_ns, now_ns - relay.started_ns))
         if self._buffering:
-            active = [relay.connection for relay in self._running]
+            active = [relay.connection for relay in self._list_relays()]
             self._buffering = {
                 each: None for each in self._buffering if each.unsent or each in active
             }

@@ -15,6 +15,7 @@ from typing import Final
 
 from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.command import Command
+from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.meter import OVERSIZED
 from sentrio.node.engine.offloading import STREAMED
 from sentrio.node.engine.proxies import CANCELLED
@@ -22,11 +23,26 @@ from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply, encode
 from sentrio.node.server.connection import Connection
 from sentrio.node.services.slow_reads.child import ReadChild
+from sentrio.node.services.slow_reads.execution import Report
 
 CHILD_DIED: Final = Error(
     b"ERR The process that executed this slow read has died, probably for lack of memory. Read "
     b"the data in parts, with SCAN or a smaller range."
 )
+
+
+def take_report(engine: Engine, command: Command, child: ReadChild) -> Report | None:
+    """Count, log and return how a child's read has ended. None: the child has died."""
+    report = child.read_report()
+    if report is None:
+        engine.log.warning(f"The child for a slow '{command.name.decode()}' has died.")
+        return None
+    engine.keyspace.statistics.hits += report.hits
+    engine.keyspace.statistics.misses += report.misses
+    if report.trace:
+        engine.statistics.unexpected += 1
+        engine.log.warning(f"Unexpected error in '{command.name.decode()}':\n{report.trace}")
+    return report
 
 
 class Relay:
@@ -142,17 +158,10 @@ class Relay:
 
     def _complete(self, connection: Connection) -> None:
         engine = self._engine
-        report = self.child.read_report()
+        report = take_report(engine, self.command, self.child)
         if report is None:
-            engine.log.warning(f"The child for a slow '{self.command.name.decode()}' has died.")
             self.fail(CHILD_DIED)
             return
-        engine.keyspace.statistics.hits += report.hits
-        engine.keyspace.statistics.misses += report.misses
-        if report.trace:
-            engine.statistics.unexpected += 1
-            name = self.command.name.decode()
-            engine.log.warning(f"Unexpected error in '{name}':\n{report.trace}")
         if report.error:
             is_oversized = report.error == OVERSIZED.text
             self._end(OVERSIZED if is_oversized else Error(report.error), report.duration_ns)

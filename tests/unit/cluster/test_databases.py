@@ -9,8 +9,8 @@ import pytest
 import trio
 import trio.testing
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.mode.slot_contents import BATCH_KEYS
+from sentrio.node.protocol.slots import key_slot
 from tests.inprocess import LocalClient
 from tests.unit.cluster.test_routing import AGAIN, MINE, OTHER, LocalNode, moved
 from tests.wire import NULL_ARRAY, NULL_BULK, OK, QUEUED, Error

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.mode.migration.component import SlotMigration
 from sentrio.node.engine.component import find_component
+from sentrio.node.protocol.slots import key_slot
 from tests.unit.cluster.test_routing import OTHER, THEIRS, LocalNode
 
 SLOT = key_slot(THEIRS.encode())

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.state import FAIL, MASTER, MIGRATE_TO, PFAIL, ClusterNode
 from sentrio.cluster.mode.component import ClusterMode
 from sentrio.cluster.mode.routing import EACH, FIRST, NO_KEYS, PAIRS, SPECIFIED, find_kind
 from sentrio.node.engine.component import find_component
 from sentrio.node.protocol.client_addresses import parse_addresses
+from sentrio.node.protocol.slots import key_slot
 from tests.inprocess import FakeClock, LocalClient, LocalServer, follow_log, read_log
 from tests.wire import NULL_BULK, OK, QUEUED, Error, Reply, render
 

@@ -10,11 +10,12 @@ import pytest
 import trio
 import trio.testing
 
-from sentrio.cluster.machine.slots import key_slot, slot_tag
+from sentrio.cluster.machine.slots import slot_tag
 from sentrio.cluster.mode.commands.slots import SlotCommands
 from sentrio.cluster.mode.slot_contents import BATCH_KEYS
 from sentrio.node.engine.component import find_component
 from sentrio.node.engine.guards import STAGE_MIGRATION
+from sentrio.node.protocol.slots import key_slot
 from tests.inprocess import LocalClient, LocalServer, follow_log, read_log
 from tests.unit.cluster.test_routing import MINE, LocalNode, moved
 from tests.wire import NULL_ARRAY, NULL_BULK, OK, Error

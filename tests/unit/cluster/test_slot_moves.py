@@ -21,12 +21,11 @@ from sentrio.cluster.machine.slot_moves import (
     SlotMove,
     TryAgain,
 )
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.machine.state import ClusterNode, slot_bits
 from sentrio.cluster.mode.bus import BusLink
 from sentrio.cluster.mode.config_file import parse_state
 from sentrio.node.engine.component import find_component
-from sentrio.node.protocol.slots import SLOTS
+from sentrio.node.protocol.slots import SLOTS, key_slot
 from sentrio.node.services.memory.eviction import MAX_MISSES, NOTHING_EVICTABLE, Eviction
 from tests.inprocess import LocalClient
 from tests.unit.cluster.stage import TICK, TIMEOUT, Stage, full_name

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.cluster.machine.slots import key_slot
+from sentrio.node.protocol.slots import key_slot
 from tests.inprocess import LocalClient
 from tests.unit.cluster.test_routing import MINE, OTHER, LocalNode
 from tests.wire import NULL_BULK, OK, Error, Map, Reply

@@ -13,12 +13,13 @@ from crcmod.predefined import mkPredefinedCrcFun
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from sentrio.cluster.machine.slots import compute_slot, key_slot, pattern_slot, slot_tag
+from sentrio.cluster.machine.slots import pattern_slot, slot_tag
 from sentrio.cluster.mode.slot_keys import SlotIndex, slot_index
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_table import make_table, set_tables_shared
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.keyspace.listing import index_keys
+from sentrio.node.protocol.slots import compute_slot, key_slot
 from sentrio.node.structures.collection import Limits
 from tests.differential.families import FAMILIES
 from tests.differential.grammar import PROLOGUE, steps

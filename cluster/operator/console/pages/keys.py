@@ -7,8 +7,12 @@ from urllib.parse import urlencode
 
 from starlette.responses import RedirectResponse, Response
 
-from sentrio.cluster.machine.slots import key_slot
-from sentrio.cluster.operator.console.keyspace import LENGTH_COMMANDS, KeyRef, Position
+from sentrio.cluster.operator.console.keyspace import (
+    DOCUMENT_KIND,
+    LENGTH_COMMANDS,
+    KeyRef,
+    Position,
+)
 from sentrio.cluster.operator.console.pages.handling import (
     Visit,
     attempt,
@@ -18,6 +22,7 @@ from sentrio.cluster.operator.console.pages.handling import (
 )
 from sentrio.cluster.operator.console.values import ValueReader
 from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.node.protocol.slots import key_slot
 from sentrio.node.protocol.words import split_words
 
 
@@ -38,7 +43,7 @@ async def search(visit: Visit) -> Response:
         "keys.html",
         pattern=visit.get("pattern"),
         kind=kind,
-        kinds=LENGTH_COMMANDS,
+        kinds=[*LENGTH_COMMANDS, DOCUMENT_KIND],
         database=database,
         is_continued=start is not None,
         result=result,

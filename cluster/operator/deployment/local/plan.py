@@ -14,6 +14,7 @@ import sentrio
 from sentrio.cluster.operator.deployment.local.certificates import DIRECTIVES, describe_options
 from sentrio.node.client.address import LOOPBACK, Address
 from sentrio.node.client.login import Credentials
+from sentrio.node.config.modules import LOAD_OPTION
 from sentrio.node.config.router import concerns_routing
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET
 
@@ -174,11 +175,11 @@ class ClusterPlan:
         ]
 
     def _select_words(self, *, is_routing: bool) -> list[str]:
-        """Return the directives about routing with their values, or all others."""
+        """Return the router's directives with their values, or the nodes'. Both load modules."""
         selected, is_selected = [], False
         for word in self.directives:
             if word.startswith("--"):
-                is_selected = concerns_routing(word[2:]) == is_routing
+                is_selected = word == LOAD_OPTION or concerns_routing(word[2:]) == is_routing
             if is_selected:
                 selected.append(word)
         return selected

@@ -12,6 +12,7 @@ reads them again, turns their records into ordinary commands (:mod:`.batching`),
 the current owners of the slots (:mod:`.loader`), which replicate and log them like any other write.
 Writing a key again is harmless, so the only recovery needed is to repeat what was not acknowledged:
 within a run after a failover (:mod:`.attempts`), and in the next run from a :mod:`.checkpoint`.
+The values of modules are passed on without being decoded (:mod:`.module_values`).
 """
 
 from typing import Final

@@ -9,13 +9,13 @@ from collections.abc import Iterator
 from itertools import chain
 from typing import Final
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.node.keyspace.data_type import TypeRegistry
 from sentrio.node.protocol.resp import encode_request
-from sentrio.node.protocol.slots import SLOTS, iterate_slots
+from sentrio.node.protocol.slots import SLOTS, iterate_slots, key_slot
 from sentrio.node.rdb.payload import dump
 from sentrio.node.rdb.reader import Record
 from sentrio.node.structures.collection import Collection
+from sentrio.node.structures.module_value import ModuleValue
 
 BATCH_BYTES: Final = 16 << 20
 """The size of a batch. The larger it is, the more keys of one slot share an MSET."""
@@ -53,12 +53,13 @@ class Inventory:
     strays             the number of records that do not count
     expired            the number of keys whose deadline is before ``now``, in Unix milliseconds
     examples           a key of each RDB type in which collections would be saved
+    module_examples    a record of each module type, by the type's name
     max_string_bytes   the length of the longest string value
     """
 
     __slots__ = (
         *("by_slot", "by_database", "strays", "expired", "examples", "max_string_bytes"),
-        *("_types", "_filter", "_now"),
+        *("module_examples", "_types", "_filter", "_now"),
     )
 
     def __init__(self, types: TypeRegistry, key_filter: KeyFilter, now: int) -> None:
@@ -67,6 +68,7 @@ class Inventory:
         self.strays = 0
         self.expired = 0
         self.examples: dict[int, bytes] = {}
+        self.module_examples: dict[str, Record] = {}
         self.max_string_bytes = 0
         self._types = types
         self._filter = key_filter
@@ -84,7 +86,9 @@ class Inventory:
             if record.deadline is not None and record.deadline <= self._now:
                 self.expired += 1
             value = record.value
-            if isinstance(value, Collection):
+            if isinstance(value, ModuleValue):
+                self.module_examples[value.type_name] = record
+            elif isinstance(value, Collection):
                 self.examples[self._types.codecs.of(value).choose_type(value, False)] = record.key
             elif len(value) > self.max_string_bytes:
                 self.max_string_bytes = len(value)

@@ -6,7 +6,6 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Final, TypeVar
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
 from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.cluster.operator.tool.backup.attempts import Unavailable, gather, is_transient, retry
@@ -17,7 +16,7 @@ from sentrio.cluster.operator.tool.mover import format_key
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.protocol.resp import take_requests
-from sentrio.node.protocol.slots import iterate_slots
+from sentrio.node.protocol.slots import iterate_slots, key_slot
 from sentrio.node.rdb.reader import Record
 
 T = TypeVar("T")

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import count
 from typing import Final
 
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.backup.attempts import gather, is_transient
 from sentrio.cluster.operator.tool.backup.servers import Master, format_slots
-from sentrio.cluster.operator.tool.backup.verification import Contents
+from sentrio.cluster.operator.tool.backup.verification import TYPES, Contents
 from sentrio.cluster.operator.tool.libraries import read_libraries
 from sentrio.cluster.operator.tool.mover import format_key
 from sentrio.node.client.errors import ErrorReply
+from sentrio.node.protocol.slots import key_slot
 from sentrio.node.rdb.format import HASH_METADATA, STREAM_5
+from sentrio.node.rdb.payload import dump
 
 MIN_BULK_LIMIT_BYTES: Final = 1 << 20  # the lowest value of `proto-max-bulk-len`
 # RDB types that not all servers know: a command that came with it, its feature, and who has it.
@@ -42,6 +45,7 @@ async def check_target(pool: NodePool, masters: Sequence[Master], contents: Cont
     async def check(master: Master) -> None:
         await _check_databases(pool, master, contents)
         await _check_types(pool, master, contents)
+        await _check_module_types(pool, master, contents)
         await _check_string_size(pool, master, contents)
 
     await gather(check, [master for master in masters if master.slots])
@@ -84,6 +88,24 @@ async def _check_types(pool: NodePool, master: Master, contents: Contents) -> No
             raise Refused(
                 f"The key {format_key(examples[kind])} has {feature}, which {master.name} "
                 f"({master.product}) does not support. Restore into Sentrio, {servers} or later."
+            )
+
+
+async def _check_module_types(pool: NodePool, master: Master, contents: Contents) -> None:
+    examples = {n: r for f in contents.files for n, r in f.inventory.module_examples.items()}
+    for name, record in examples.items():
+        # No command lists a server's types. With a deadline in the past, RESTORE decodes a value
+        # and stores nothing.
+        keys = (b"sentrio:probe:%d" % number for number in count())
+        key = next(key for key in keys if master.slots >> key_slot(key) & 1)
+        payload = dump(TYPES.codecs, record.value, False)
+        (reply,) = await pool.pipeline(master.address, [["RESTORE", key, 1, payload, "ABSTTL"]])
+        if isinstance(reply, ErrorReply) and is_transient(reply):
+            raise reply
+        if isinstance(reply, ErrorReply) and "Bad data format" in reply.text:
+            raise Refused(
+                f"The key {format_key(record.key)} has the module type {name}, which {master.name} "
+                f"({master.product}) cannot read. Load its module there first."
             )
 
 

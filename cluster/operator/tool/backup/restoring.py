@@ -12,7 +12,7 @@ import trio
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter, format_seconds
 from sentrio.cluster.operator.deployment.errors import Failed, Refused, find_failure
 from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.tool.backup.attempts import gather, retry
+from sentrio.cluster.operator.tool.backup.attempts import gather, is_transient, retry
 from sentrio.cluster.operator.tool.backup.batching import Batch, BatchBuilder
 from sentrio.cluster.operator.tool.backup.checkpoint import Checkpoint, CheckpointFile
 from sentrio.cluster.operator.tool.backup.loader import Loader, WritesLost
@@ -21,6 +21,7 @@ from sentrio.cluster.operator.tool.backup.servers import Master, Servers
 from sentrio.cluster.operator.tool.backup.users import restore_users
 from sentrio.cluster.operator.tool.backup.verification import TYPES, Contents, verify
 from sentrio.node.client.codec import Word
+from sentrio.node.client.errors import ErrorReply
 
 MAX_COUNTS: Final = 4
 """How often the keys are counted at the end. A count can miss those that are just moving."""
@@ -167,6 +168,8 @@ class _Restore:
         evicted = {master.address: master.evicted_keys for master in loader.masters}
         for code in self._contents.libraries.values():
             await self._broadcast("FUNCTION", "LOAD", "REPLACE", code)
+        if self._contents.metadata.entries:
+            await loader.run(self._restore_metadata)
         remaining = self._contents.keys - self._checkpoint.keys
         with self._display.progress("Restoring", 0, remaining) as meter:
             # The next batch is encoded while the servers work on the current one.
@@ -180,6 +183,20 @@ class _Restore:
                 self._display.warn(
                     f"{master.name} has evicted {count} keys to make room. Check `maxmemory`."
                 )
+
+    async def _restore_metadata(self) -> None:
+        """Give the metadata of modules to one master, which passes them on."""
+        master = next(each for each in self._loader.masters if each.slots)
+        metadata = self._contents.metadata
+        try:
+            await self._servers.pool.call(master.address, "MODULE", "RESTORE", metadata.encode())
+        except ErrorReply as error:
+            if is_transient(error):
+                raise
+            self._display.warn(
+                f"The definitions of the modules {', '.join(metadata.entries)} were not restored. "
+                f"Create them again. {master.name} replies: {error.text}"
+            )
 
     async def _broadcast(self, *words: Word) -> None:
         """Send a request to all masters, also to those that may get slots later."""

@@ -27,10 +27,11 @@ from sentrio.cluster.operator.tool.backup.manifest import (
     ShardEntry,
     read_manifest,
 )
+from sentrio.cluster.operator.tool.backup.module_values import make_registry
 from sentrio.cluster.operator.tool.backup.users import Users, parse_users
 from sentrio.cluster.operator.tool.mover import format_key
 from sentrio.node.composition import DATA_TYPES
-from sentrio.node.keyspace.data_type import TypeRegistry
+from sentrio.node.module_api.metadata import INITIAL, LOG_NAME, Revision, parse_revision
 from sentrio.node.persistence.loading import check_end
 from sentrio.node.protocol.resp import ReplyError
 from sentrio.node.protocol.slots import ALL_SLOTS
@@ -40,14 +41,14 @@ from sentrio.node.replication.payload import MARK_LENGTH
 from sentrio.node.scripting.libraries import parse_library_shebang
 from sentrio.node.structures.collection import Limits
 
-TYPES: Final = TypeRegistry(DATA_TYPES)
+TYPES: Final = make_registry(DATA_TYPES)
 READ_BYTES: Final = 128 << 10
 
 
 class RdbFile:
     """One RDB file. ``shard`` is its entry in the manifest, if there is one.
 
-    ``sha256``, ``inventory`` and ``libraries`` are complete after :meth:`verify`.
+    ``sha256``, ``inventory``, ``libraries`` and ``metadata`` are complete after :meth:`verify`.
     """
 
     def __init__(self, path: Path, shard: ShardEntry | None = None) -> None:
@@ -57,6 +58,7 @@ class RdbFile:
         self.sha256 = ""
         self.inventory = Inventory(TYPES, self.filter, int(time.time() * 1000))
         self.libraries: dict[bytes, bytes] = {}  # their code by name
+        self.metadata = INITIAL  # of modules
 
     @property
     def keys(self) -> int:
@@ -85,6 +87,7 @@ class RdbFile:
             check_end(reader)
             rest = reader.rest + file.read(MARK_LENGTH + 1)
             self.libraries = {parse_library_shebang(code)[0]: code for code in reader.functions}
+            self.metadata = parse_revision(reader.aux.get(LOG_NAME, b""))
         # `redis-cli --rdb -` leaves the mark that ends the transfer. More may be lost writes.
         if len(rest) not in (0, MARK_LENGTH):
             raise Refused(
@@ -116,6 +119,11 @@ class Contents:
         """The number of keys in each database that has any."""
         counts = sum((Counter(file.inventory.by_database) for file in self.files), Counter[int]())
         return dict(sorted(counts.items()))
+
+    @property
+    def metadata(self) -> Revision:
+        """The newest metadata of modules in any file, such as the definitions of search indexes."""
+        return max((file.metadata for file in self.files), key=lambda each: each.version)
 
     @property
     def libraries(self) -> dict[bytes, bytes]:
@@ -208,7 +216,7 @@ def _reading(path: Path) -> Iterator[None]:
         yield
     except OSError as error:
         raise Refused(f"Cannot read {path}: {error.strerror}") from None
-    except (RdbError, ReplyError) as error:
+    except (RdbError, ReplyError, ValueError) as error:
         raise Refused(
             f"{path} is damaged, or has data that Sentrio does not support: {error}"
         ) from None

@@ -7,7 +7,6 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.operator.chaos.health import (
     HealthChecker,
     find_disagreement,
@@ -35,6 +34,7 @@ from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.login import Credentials
+from sentrio.node.protocol.slots import key_slot
 from sentrio.node.system.network import SystemNetwork
 from tests.unit.cluster.tool.drawn import Node, member, node_id, topology
 

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.operator.tool.backup import checkpoint
 from sentrio.cluster.operator.tool.backup.batching import (
     BATCH_BYTES,
@@ -20,7 +19,7 @@ from sentrio.cluster.operator.tool.backup.batching import (
 )
 from sentrio.cluster.operator.tool.backup.manifest import FileEntry, Manifest, ShardEntry
 from sentrio.node.protocol.resp import take_requests
-from sentrio.node.protocol.slots import ALL_SLOTS
+from sentrio.node.protocol.slots import ALL_SLOTS, key_slot
 from sentrio.node.rdb.reader import Record
 from tests.backups import expect
 from tests.clusters import Outcome, run_tool

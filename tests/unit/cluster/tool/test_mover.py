@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.cluster.machine.slots import key_slot
 from sentrio.cluster.operator.cli.display import format_seconds
 from sentrio.cluster.operator.deployment.retries import (
     BUSY_KEY,
@@ -18,6 +17,7 @@ from sentrio.cluster.operator.deployment.retries import (
 from sentrio.cluster.operator.tool.journal import ReshardJournal
 from sentrio.cluster.operator.tool.mover import successor
 from sentrio.cluster.operator.tool.planning import Move
+from sentrio.node.protocol.slots import key_slot
 from tests.unit.cluster.tool.drawn import Node, node_id, topology
 
 

@@ -1,0 +1,97 @@
+"""Keeps the metadata of modules the same on all masters: the newest revision wins.
+
+A change is a compare-and-set at one master, followed by copying the result to the others. Revisions
+are always read over a link, even this node's own, so only committed ones spread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from sentrio.cluster.machine.state import ClusterNode, State
+from sentrio.cluster.mode.modules.links import Links
+from sentrio.cluster.mode.modules.messages import ADOPT, METADATA, PROPOSE, READING, WRITING
+from sentrio.cluster.mode.modules.retries import Retries, Unavailable
+from sentrio.node.module_api.coroutines import INTERRUPTED
+from sentrio.node.module_api.execution import Execution, Restart
+from sentrio.node.module_api.metadata import INITIAL, Changes, Metadata, Revision, parse_revision
+from sentrio.node.protocol.resp import ReplyError
+from sentrio.node.protocol.slots import SLOTS
+
+
+class Agreement:
+    """One node's side. All methods raise ReplyError if a master refuses for good."""
+
+    def __init__(self, state: State, links: Links, metadata: Metadata) -> None:
+        self._state = state
+        self._links = links
+        self._metadata = metadata
+
+    def list_masters(self) -> list[ClusterNode]:
+        """Return the owners of slots, in the same order on all nodes. Raises Unavailable.
+
+        This node follows if it is a master without slots.
+        """
+        state = self._state
+        if state.assigned < SLOTS:
+            raise Unavailable("some slots have no owner")
+        masters = [node for node in state.masters() if node.slot_count or node is state.myself]
+        return sorted(masters, key=lambda node: (not node.slot_count, node.name))
+
+    async def reconcile(self, nodes: Sequence[ClusterNode]) -> Revision:
+        """Give these masters the newest revision among them, and return it. Raises Unavailable."""
+        revisions = await self._ask(nodes, [*READING, METADATA])
+        while True:
+            newest = max(revisions.values(), key=lambda revision: revision.version)
+            behind = [node for node, each in revisions.items() if each.version < newest.version]
+            if not behind:
+                return newest
+            revisions |= await self._ask(behind, [*WRITING, ADOPT, newest.encode()])
+
+    async def _ask(
+        self, nodes: Sequence[ClusterNode], request: list[bytes]
+    ) -> dict[ClusterNode, Revision]:
+        revisions = {}
+        for node, outcome in (await self._links.call_all(dict.fromkeys(nodes, request))).items():
+            if isinstance(outcome, Unavailable):
+                raise outcome
+            revisions[node] = parse_revision(outcome)
+        return revisions
+
+    async def update(self, execution: Execution, changes: Changes) -> None:
+        """Return when all shards have the changes. Raises Restart if the command must recheck."""
+        retries = Retries(execution)
+        can_restart = not execution.has_written
+        proposal: Revision | None = None
+        while True:
+            try:
+                masters = self.list_masters()
+                if proposal is None:  # a master that refuses writes fails the update without effect
+                    await self._ask(masters, [*WRITING, ADOPT, INITIAL.encode()])
+                newest = await self._reconcile_after(proposal, masters)
+                if proposal is not None and proposal.version in newest.lineage:
+                    return
+                # A proposal whose parent is still the newest may yet arrive, so it is repeated.
+                if proposal is None or proposal.lineage[1] != newest.version:
+                    if can_restart and _has_missed_change(execution, newest, changes):
+                        raise Restart
+                    proposal = self._metadata.derive(newest, changes)
+                execution.note_write()
+                await self._links.call(masters[0], [*WRITING, PROPOSE, proposal.encode()])
+            except Unavailable as failure:
+                await retries.wait(failure)
+
+    async def _reconcile_after(
+        self, proposal: Revision | None, masters: list[ClusterNode]
+    ) -> Revision:
+        """Like :meth:`reconcile`, but a refusal must not suggest that a proposal has failed."""
+        try:
+            return await self.reconcile(masters)
+        except ReplyError as error:
+            if proposal is None:
+                raise
+            raise ReplyError(INTERRUPTED % error.text) from None
+
+
+def _has_missed_change(execution: Execution, newest: Revision, changes: Changes) -> bool:
+    return any(newest.entries.get(module) != execution.seen.get(module) for module in changes)

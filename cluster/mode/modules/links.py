@@ -1,0 +1,167 @@
+"""Connections to the masters, with replication's source address, port, credentials and TLS.
+
+Each carries one request at a time, so none waits behind another. This node is asked like any other,
+which subjects its own part to the same guards, and to the confirmation of replies.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from sentrio.cluster.machine.state import ClusterNode
+from sentrio.cluster.mode.modules.retries import Unavailable
+from sentrio.node.client.address import LOOPBACK, NodeAddress
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply, Unreachable, WrongPassword
+from sentrio.node.client.login import Credentials
+from sentrio.node.protocol.resp import ReplyError
+
+if TYPE_CHECKING:
+    from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.node.server.server import Server
+
+CONNECT_SECONDS: Final = 5.0
+MAX_CALL_SECONDS: Final = 300.0
+MAX_IDLE_CONNECTIONS: Final = 32  # for each node
+MAX_IDLE_NS: Final = 30_000_000_000
+
+TRANSIENT_CODES: Final = frozenset(
+    ("BUSY", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "READONLY", "TRYAGAIN", "UNCONFIRMED")
+)
+UNKNOWN_COMMAND: Final = "ERR unknown subcommand 'MODULE"
+NOT_OURS: Final = (
+    "ERR The command needs all shards, but the master {} is no Sentrio node. Fail over to one, or "
+    "move its slots."
+)
+NO_LOGIN: Final = (
+    "ERR The command needs all shards, but the master {} does not accept this node's login. Set "
+    "masteruser and masterauth to a user with all rights."
+)
+
+
+class Links:
+    """The idle connections and the calls in progress."""
+
+    def __init__(self, server: Server, cluster: ClusterMode) -> None:
+        self._server = server
+        self._cluster = cluster
+        # Each with the monotonic nanoseconds of its last use, the latest last.
+        self._idle: dict[ClusterNode, list[tuple[AsyncConnection, int]]] = {}
+        self._calls: dict[trio.CancelScope, ClusterNode] = {}
+        self._standings: dict[ClusterNode, object] = {}  # of each node in use, when that began
+
+    async def call_all(
+        self, requests: Mapping[ClusterNode, Sequence[bytes]]
+    ) -> dict[ClusterNode, bytes | Unavailable]:
+        """Send each node its request, and return the outcomes in the same order.
+
+        Raises ReplyError as soon as a node replies with an error that would not go away.
+        """
+        outcomes: dict[ClusterNode, bytes | Unavailable] = {}
+        errors: list[ReplyError] = []
+
+        async def call(node: ClusterNode) -> None:
+            try:
+                outcomes[node] = await self.call(node, requests[node])
+            except Unavailable as failure:
+                outcomes[node] = failure
+            except ReplyError as error:
+                errors.append(error)
+                nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            for node in requests:
+                nursery.start_soon(call, node)
+        if errors:
+            raise errors[0]
+        return {node: outcomes[node] for node in requests}
+
+    async def call(self, node: ClusterNode, request: Sequence[bytes]) -> bytes:
+        """Return a master's reply. Raises Unavailable and ReplyError."""
+        address = NodeAddress(node.ip or LOOPBACK, self._cluster.replication_port(node), node.name)
+        if self._is_live_master(node):
+            with trio.CancelScope() as scope:
+                self._calls[scope] = node
+                self._standings.setdefault(node, describe_standing(node))
+                try:
+                    return await self._exchange(node, address, request)
+                except WrongPassword:
+                    raise ReplyError(NO_LOGIN.format(address)) from None
+                except Unreachable as error:
+                    self._close_idle(node)
+                    raise Unavailable(f"a master does not answer: {error}") from None
+                finally:
+                    del self._calls[scope]
+        raise Unavailable(f"the master {address} has failed")
+
+    async def _exchange(
+        self, node: ClusterNode, address: NodeAddress, request: Sequence[bytes]
+    ) -> bytes:
+        idle = self._idle.get(node)
+        connection = idle.pop()[0] if idle else await self._open(address)
+        (reply,) = await connection.pipeline([request], MAX_CALL_SECONDS)
+        if isinstance(reply, ErrorReply) and _refuses_login(reply):
+            connection.close()  # the next one has the credentials of that time
+            raise WrongPassword
+        idle = self._idle.setdefault(node, [])
+        idle.append((connection, self._server.clock.monotonic_ns()))
+        if len(idle) > MAX_IDLE_CONNECTIONS:
+            idle.pop(0)[0].close()
+        if isinstance(reply, bytes):
+            return reply
+        if not isinstance(reply, ErrorReply) or reply.text.startswith(UNKNOWN_COMMAND):
+            raise ReplyError(NOT_OURS.format(address))
+        if reply.code in TRANSIENT_CODES:
+            raise Unavailable(f"{address} replies: {reply.text}")
+        raise ReplyError(reply.text)
+
+    async def _open(self, address: NodeAddress) -> AsyncConnection:
+        config = self._server.config
+        credentials = Credentials(config.text("masteruser"), config.text("masterauth"))
+        network, source = self._server.tls.to_masters, config.text("bind-source-addr")
+        connection = AsyncConnection(network, address, credentials, CONNECT_SECONDS, source=source)
+        await connection.connect()
+        return connection
+
+    def _is_live_master(self, node: ClusterNode) -> bool:
+        # A master that has returned keeps its FAIL for a while, but answers pings.
+        is_down = node.suspect or (node.failed and node.pong_received <= node.failed_at)
+        is_known = self._cluster.state.find(node.name) is node
+        return is_known and node.is_master and node.has_address and not is_down
+
+    def tick(self, now_ns: int) -> None:
+        """End the calls to masters that have failed or been replaced. Close unused connections."""
+        for node, standing in list(self._standings.items()):
+            if standing != describe_standing(node) or not self._is_live_master(node):
+                self._abandon(node)
+        for idle in self._idle.values():
+            while idle and now_ns - idle[0][1] > MAX_IDLE_NS:
+                idle.pop(0)[0].close()
+
+    def _abandon(self, node: ClusterNode) -> None:
+        del self._standings[node]
+        self._close_idle(node)
+        for scope, called in self._calls.items():
+            if called is node:
+                scope.cancel()
+
+    def _close_idle(self, node: ClusterNode) -> None:
+        for connection, _ in self._idle.pop(node, ()):
+            connection.close()
+
+    def close(self) -> None:
+        """Close all idle connections."""
+        for node in list(self._idle):
+            self._close_idle(node)
+
+
+def describe_standing(node: ClusterNode) -> object:
+    """Return a value that changes when the bus reconnects to a master, or that is replaced."""
+    return node.link, node.slot_count > 0
+
+
+def _refuses_login(reply: ErrorReply) -> bool:
+    return reply.code == "NOAUTH" or (reply.code == "NOPERM" and "'cluster|module" in reply.text)

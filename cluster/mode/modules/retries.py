@@ -1,0 +1,44 @@
+"""How long a command waits for shards that cannot answer at the moment."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import trio
+
+from sentrio.node.module_api.coroutines import INTERRUPTED
+from sentrio.node.module_api.execution import Execution
+from sentrio.node.protocol.resp import ReplyError
+
+# Less than the timeout after which redis-py sends again. A router then repeats the command.
+MAX_WAIT_SECONDS: Final = 3.0
+# A command that has had an effect cannot be repeated, so it must outlast a failover by itself.
+MAX_WRITE_WAIT_SECONDS: Final = 30.0
+MIN_DELAY_SECONDS: Final = 0.005
+MAX_DELAY_SECONDS: Final = 0.2
+
+NEEDS_ALL_SHARDS: Final = b"CLUSTERDOWN The command needs all shards, but %b"
+
+
+class Unavailable(Exception):
+    """A shard cannot answer at the moment. The text says why."""
+
+
+class Retries:
+    """The pauses between a command's attempts. Its time runs from the first failure."""
+
+    def __init__(self, execution: Execution) -> None:
+        self._execution = execution
+        self._failed_at: float | None = None
+
+    async def wait(self, failure: Unavailable) -> None:
+        """Return when it is time for the next attempt. Raises ReplyError if there is none."""
+        now = trio.current_time()
+        if self._failed_at is None:
+            self._failed_at = now
+        waited = now - self._failed_at
+        has_written = self._execution.has_written
+        if waited >= (MAX_WRITE_WAIT_SECONDS if has_written else MAX_WAIT_SECONDS):
+            text = INTERRUPTED if has_written else NEEDS_ALL_SHARDS
+            raise ReplyError(text % str(failure).encode())
+        await trio.sleep(min(max(waited, MIN_DELAY_SECONDS), MAX_DELAY_SECONDS))

@@ -1,0 +1,123 @@
+"""Runs the timers of modules, and their long work in slices between requests."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from sentrio.node.engine.command import WRITE, Command
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.engine.guards import STAGE_PAUSE, STAGE_SHUTDOWN
+from sentrio.node.engine.session import MODULE_ADDRESS, Session
+from sentrio.node.protocol.resp import Error
+from sentrio.node.server.waiting import wait_for_script
+
+if TYPE_CHECKING:
+    from sentrio.node.server.server import Server
+
+SLICE_NS: Final = 1_000_000
+MAX_STEPS_PER_SLICE: Final = 64  # also ends a slice if the clock is simulated
+LOADING_POLL_SECONDS: Final = 0.05
+TIMER_SESSION_ID: Final = -1  # 0 would exempt its writes from limits, like those of a master
+
+
+class Handle:
+    """A timer, background task or observer. All of a module's end when it is unloaded."""
+
+    def __init__(self, active: set[Handle], stop: Callable[[], object]) -> None:
+        self._active = active
+        self._stop = stop
+        active.add(self)
+
+    def cancel(self) -> None:
+        """End it, unless it has already ended."""
+        if self in self._active:
+            self._active.remove(self)
+            self._stop()
+
+
+class Background(Component):
+    """The timers and tasks of all modules.
+
+    timers   the interval and the next time of each, in monotonic nanoseconds. A timer is a command
+             without keys that is in no table, so the guards decide whether it may run
+    tasks    in the order in which they take their next step. They raise no exceptions
+    """
+
+    def __init__(self, server: Server) -> None:
+        super().__init__(server.engine)
+        self.timers: dict[Command, tuple[int, int]] = {}
+        self.tasks: dict[Iterator[object], None] = {}
+        self._server = server
+        self._has_work = trio.Event()
+
+    @property
+    def is_loading(self) -> bool:
+        return self._server.loading
+
+    def add_timer(self, command: Command, interval_ns: int) -> None:
+        self.timers[command] = interval_ns, self.engine.clock.monotonic_ns() + interval_ns
+
+    def add_task(self, task: Iterator[object]) -> None:
+        self.tasks[task] = None
+        self._has_work.set()
+
+    def tick(self, now_ns: int) -> None:
+        for command, (interval_ns, due_ns) in list(self.timers.items()):
+            if due_ns <= now_ns and command in self.timers:
+                missed = (now_ns - due_ns) // interval_ns
+                self.timers[command] = interval_ns, due_ns + (missed + 1) * interval_ns
+                self._fire(command)
+
+    def idle_time(self) -> float:
+        if not self.timers:
+            return MAX_IDLE_SECONDS
+        due_ns = min(due_ns for _, due_ns in self.timers.values())
+        return min(max(0, due_ns - self.engine.clock.monotonic_ns()) / 1e9, MAX_IDLE_SECONDS)
+
+    def _fire(self, command: Command) -> None:
+        """Run a timer, unless a client's request would now be refused or postponed."""
+        engine = self.engine
+        engine.refresh()
+        session = Session(engine, TIMER_SESSION_ID, engine.keyspace.databases[0])
+        session.socket.address = MODULE_ADDRESS
+        session.modes.read_only = True
+        argv = [command.name]
+        session.wake = lambda: None  # pauses apply only to sessions that can wait
+        refusal = engine.guards.ask(STAGE_SHUTDOWN, STAGE_PAUSE, session, command, argv)
+        session.wake = None
+        if session.blocked is not None:
+            engine.blocking.cancel(session.blocked)
+        if refusal is None and (engine.keyspace.expiring or not command.flags & WRITE):
+            reply = engine.call(session, command, argv)
+            if type(reply) is Error:
+                text = reply.text.decode(errors="replace")
+                engine.log.warning(f"The timer {command.spec.name} has failed: {text}")
+
+    async def run(self) -> None:
+        while True:
+            if not self.tasks:
+                self._has_work = trio.Event()
+                await self._has_work.wait()
+            await wait_for_script(self.engine)
+            if self.is_loading:
+                await trio.sleep(LOADING_POLL_SECONDS)
+            else:
+                self.run_slice()
+                await trio.lowlevel.checkpoint()
+
+    def run_slice(self) -> None:
+        """Let the tasks take turns for one slice of time."""
+        engine = self.engine
+        engine.refresh()
+        until_ns = engine.ended_ns + SLICE_NS
+        for _ in range(MAX_STEPS_PER_SLICE):
+            if not self.tasks:
+                break
+            task = next(iter(self.tasks))
+            self.tasks[task] = self.tasks.pop(task)
+            next(task, None)
+            if engine.clock.monotonic_ns() >= until_ns:
+                break

@@ -1,0 +1,88 @@
+"""Records what a module's command does to a value, for replicas, watchers and memory accounting.
+
+A module changes Python objects in place, so the server cannot see what has changed. There are two
+ways to replicate that:
+
+- **By request**, if the command is declared deterministic and ends normally. This takes O(1).
+- **By value**, otherwise. The value is saved and logged as a RESTORE. The key then gets the result
+  of loading it again, so this server has exactly what its replicas have, whatever the module did.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from mypy_extensions import mypyc_attr
+
+from sentrio.node.engine.session import Session
+from sentrio.node.keyspace.database import EVENT_MODULE
+from sentrio.node.module_api.value_type import TypeMethods
+from sentrio.node.structures.module_value import ModuleValue
+
+
+@mypyc_attr(acyclic=True, free_list_len=1)
+class OpenValue:
+    """A value that the running command can change.
+
+    event       the keyspace event for a change
+    saved       the content as the replicas have it; None if they have none, or if it is not known
+    is_edited   the command has announced that it changes the value
+    is_set      the command has stored it, which counts as a change even if the content is equal
+    """
+
+    def __init__(self, key: bytes, value: ModuleValue, methods: TypeMethods, event: bytes) -> None:
+        self.key = key
+        self.value = value
+        self.methods = methods
+        self.event = event
+        self.saved: bytes | None = None
+        self.is_edited = False
+        self.is_set = False
+        self._loaded: list[Any] = []  # the content that `saved` gave, once a change was logged
+
+    def report(self, session: Session) -> None:
+        """Report a change to the keyspace, even if the module's `measure` raises an exception."""
+        try:
+            self.methods.measure(self.value)
+        finally:
+            session.db.changed(self.key, self.value, EVENT_MODULE, self.event)
+
+    def replicate(self, session: Session) -> None:
+        """Report and log the value if it has changed.
+
+        If the module cannot save, load or measure it, go back to what the replicas have, and raise.
+        """
+        methods, value = self.methods, self.value
+        try:
+            data = methods.save(value)
+            if data == self.saved and not self.is_set:
+                return
+            self._loaded = [methods.wrap(methods.load(data), value.limits).content]
+            if session.engine.command_log.readers:
+                deadline = session.db.deadline(self.key)
+                session.propagate(methods.make_restore(self.key, value, deadline))
+        except Exception:
+            self._revert(session)
+            raise
+        self.saved = data
+        self.is_set = False
+        self.report(session)
+
+    def _revert(self, session: Session) -> None:
+        self._loaded = []
+        self.is_set = False
+        if self.saved is not None:
+            self.value.content = self.methods.load(self.saved)
+        elif session.db.delete(self.key):  # it would make every snapshot fail
+            session.propagate([b"DEL", self.key])
+            session.db.changed(self.key, None, EVENT_MODULE, b"del")
+
+    def close(self) -> None:
+        """Give the key the content that was logged, to which the module has no reference."""
+        if self._loaded:
+            self.value.content = self._loaded.pop()
+
+    def detach(self) -> None:
+        """Keep the module's later changes from reaching the value, for example after a RENAME."""
+        if self.saved is not None:
+            self.value.content = self.methods.load(self.saved)

@@ -1,0 +1,158 @@
+"""The first argument of a module's commands and timers: their access to the data."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+
+from mypy_extensions import mypyc_attr
+
+from sentrio.node.engine.arguments import NO_SUCH_KEY
+from sentrio.node.engine.command import WRITE
+from sentrio.node.engine.offloading import offload
+from sentrio.node.module_api import shards
+from sentrio.node.module_api.invocation import Invocation
+from sentrio.node.module_api.replies import make_result, make_word
+from sentrio.node.module_api.shard_call import offload_call
+from sentrio.node.module_api.value_type import ValueType
+from sentrio.node.protocol.resp import ReplyError
+
+if TYPE_CHECKING:
+    from sentrio.node.module_api.module import ShardFunction
+    from sentrio.node.module_api.server import Server
+
+T = TypeVar("T")
+
+
+@mypyc_attr(acyclic=True, free_list_len=1)
+class Context:
+    """One call of a command, timer or shard function. It is valid until that call returns.
+
+    A command with parameters of type `Key` may use only those keys. Methods that change data need
+    ``write=True``. All methods that take a key raise ReplyError otherwise.
+    """
+
+    def __init__(self, server: Server, invocation: Invocation) -> None:
+        self.server = server
+        self._invocation = invocation
+
+    @property
+    def now(self) -> int:
+        """The time in Unix milliseconds. It stands still during a command."""
+        return self._invocation.session.now
+
+    @property
+    def protocol(self) -> int:
+        """The client's version of RESP, 2 or 3."""
+        return self._invocation.session.protocol
+
+    @property
+    def db(self) -> int:
+        """The number of the selected database."""
+        return self._invocation.session.db.index
+
+    def call(self, command: str | bytes, *arguments: str | bytes | float | int) -> Any:
+        """Execute a command, as ``redis.call`` does in a script, and return its RESP3 reply.
+
+        Strings become `bytes`, maps `dict`, and arrays and sets `list`. An error reply is raised as
+        ReplyError. Blocking commands return at once.
+        """
+        argv = [make_word(command)]
+        argument: object
+        for argument in cast("tuple[object, ...]", arguments):
+            argv.append(make_word(argument))  # noqa: PERF401 (no second list)
+        return make_result(self._invocation.call(argv))
+
+    def get(self, key: bytes, value_type: ValueType[T]) -> T | None:
+        """Return a key's value for reading, or None. Raises WRONGTYPE if it has another type."""
+        value = self._invocation.find(key, value_type._methods, False, None)
+        return None if value is None else cast("T", value.content)
+
+    def edit(
+        self,
+        key: bytes,
+        value_type: ValueType[T],
+        create: Callable[[], T] | None = None,
+        event: bytes | None = None,
+    ) -> T:
+        """Return a key's value, which the caller may change in place until the command ends.
+
+        A missing key gets the result of ``create()``, or raises "ERR no such key" without it.
+        ``event`` is the keyspace event (class ``d``), by default the name of the command.
+        """
+        value = self._invocation.find(key, value_type._methods, True, event)
+        if value is not None:
+            return cast("T", value.content)
+        if create is None:
+            raise ReplyError(NO_SUCH_KEY)
+        content = create()
+        self.set(key, value_type, content, event)
+        return content
+
+    def set(
+        self, key: bytes, value_type: ValueType[T], value: T, event: bytes | None = None
+    ) -> None:
+        """Store a value, and keep the key's TTL. Raises WRONGTYPE if the key has another type."""
+        self._invocation.store(key, value_type._methods, value, event)
+
+    def delete(self, key: bytes, event: bytes | None = None) -> bool:
+        """Delete a key of any type, and return whether it existed."""
+        return self._invocation.delete(key, event)
+
+    def may_read(self, prefix: bytes) -> bool:
+        """Return whether the user may read every key with this prefix through this command."""
+        invocation = self._invocation
+        return invocation.session.user.allows_prefix(invocation.requested, prefix)
+
+    def offload(self, cost_ns: int) -> None:
+        """State how many nanoseconds the rest of a read will take, so that it stalls no client.
+
+        If that is long, the call ends here, and a forked child repeats it on the data of this
+        instant. Whatever it changes there is lost. In a write, a transaction or a script, this
+        method has no effect. An async command can use it only in its shard functions.
+        """
+        invocation = self._invocation
+        execution = self.server._coroutines.current
+        if execution is not None:
+            if execution.invocation is invocation:
+                offload_call(execution, cost_ns)
+        elif not invocation.command.flags & WRITE:
+            offload(invocation.session, cost_ns)
+
+    # For `async def` commands.
+
+    @property
+    def is_sharded(self) -> bool:
+        """Whether other servers may have a part of the data."""
+        return self._invocation.session.engine.cluster is not None
+
+    def checkpoint(self) -> Awaitable[None]:
+        """Let the server serve other clients, if this command has used up its time slice."""
+        return self.server._coroutines.find(self._invocation).checkpoint()
+
+    def gather(self, function: ShardFunction, request: bytes) -> Awaitable[list[bytes]]:
+        """Call a function on each shard's master, and return the results. Raises any one's error.
+
+        A call is repeated if its node fails. While slots move, a function that uses
+        :meth:`find_exclusions` may give a shard's answer in several results.
+        """
+        return shards.gather(self, function, request)
+
+    def update_metadata(self, changes: Mapping[bytes, bytes | None]) -> Awaitable[None]:
+        """Change entries of :attr:`Server.metadata` on all shards. None deletes an entry.
+
+        If another node has changed the module's metadata first, a command that has not written
+        anything starts over.
+        """
+        server = self.server
+        return shards.update_metadata(server._coroutines, self._invocation, {server.name: changes})
+
+    def find_exclusions(self) -> tuple[list[int], list[bytes]]:
+        """Return the slots and keys that are stored here, but that another call answers for.
+
+        A shard function must read the keys before its next `await`.
+        """
+        execution = self.server._coroutines.current
+        if execution is None or execution.find_exclusions is None:
+            return [], []
+        return execution.find_exclusions()

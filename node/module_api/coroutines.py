@@ -1,0 +1,155 @@
+"""Drives the `async def` commands of modules.
+
+Most end in their first step, and cost no more than a coroutine. Otherwise the client is blocked,
+and a task has the engine call the handler again for each step, as it does for BLPOP. So statistics,
+replication and the confirmation of replies work as for any blocking command.
+
+A step runs only when a new request could: it waits for scripts and pauses, and the command fails
+while data are loaded or, if it writes, on a replica. A read ends with its client, a write does not.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from sentrio.node.engine.blocking import Wait
+from sentrio.node.engine.command import WRITE
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.engine.guards import STAGE_DISK, STAGE_PAUSE, STAGE_SHUTDOWN
+from sentrio.node.engine.proxies import CANCELLED
+from sentrio.node.engine.session import Session
+from sentrio.node.module_api.execution import Begin, Execution
+from sentrio.node.module_api.invocation import Invocation
+from sentrio.node.module_api.metadata import Metadata
+from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
+from sentrio.node.server.waiting import wait_for_script
+
+if TYPE_CHECKING:
+    from sentrio.node.module_api.shards import Shards
+    from sentrio.node.server.server import Server
+
+PAUSE_POLL_SECONDS: Final = 0.01
+# Clients and routers repeat a request after errors such as CLUSTERDOWN, but never after this one.
+INTERRUPTED: Final = b"UNCONFIRMED The command was interrupted, and may have taken effect: %b"
+
+
+class Coroutines(Component):
+    """The async commands of a server.
+
+    current   the one whose step is running
+    shards    set by cluster mode
+    """
+
+    def __init__(self, server: Server, metadata: Metadata) -> None:
+        super().__init__(server.engine)
+        self.metadata = metadata
+        self.current: Execution | None = None
+        self.shards: Shards | None = None
+        self._hub = server.hub
+        self._suspended: dict[Session, Execution] = {}
+        self._nursery: trio.Nursery | None = None
+        self._turn = trio.Lock()  # so that clients are served between any two steps
+
+    def execute(self, session: Session, invocation: Invocation, begin: Begin) -> Reply:
+        """Do the work of a handler: begin a command, or continue the session's suspended one."""
+        if session.resumed:
+            return self.resume(session)
+        nursery = None if session.deny_blocking else self._nursery
+        execution = Execution(session, invocation, begin, self.metadata, nursery is not None)
+        reply = self._step(execution)
+        if nursery is not None and execution.job is not None:
+            wait = self.engine.blocking.wait(session, invocation.argv, 0, NO_REPLY)
+            wait.unblockable = False
+            scope = trio.CancelScope()
+            if not wait.command.flags & WRITE:
+                wait.on_end = lambda _: scope.cancel()
+            self._suspended[session] = execution
+            nursery.start_soon(self._drive, execution, wait, scope)
+        return reply
+
+    def resume(self, session: Session) -> Reply:
+        """Run the next step of a session's suspended command."""
+        return self._step(self._suspended[session])
+
+    def find(self, invocation: Invocation) -> Execution:
+        """Return the execution of a running call. Raises RuntimeError if that is not async."""
+        if self.current is None or self.current.invocation is not invocation:
+            raise RuntimeError("This method of Context needs a running `async def` command")
+        return self.current
+
+    def _step(self, execution: Execution) -> Reply:
+        outer, self.current = self.current, execution
+        try:
+            return execution.step()
+        finally:
+            self.current = outer
+
+    async def run(self) -> None:
+        try:
+            async with trio.open_nursery() as self._nursery:
+                await trio.sleep_forever()
+        finally:
+            self._nursery = None
+
+    async def _drive(self, execution: Execution, wait: Wait, scope: trio.CancelScope) -> None:
+        try:
+            with scope:
+                while execution.job is not None:
+                    await execution.await_job(execution.job)
+                    refusal = await self._await_admission(wait)
+                    if scope.cancel_called:
+                        break
+                    if refusal is not None:
+                        self._interrupt(execution, wait, refusal)
+                        break
+                    execution.job = None  # in case the handler fails before the step
+                    self.engine.proceed(wait)
+        finally:
+            execution.close()
+            if self._suspended.get(wait.session) is execution:
+                del self._suspended[wait.session]
+
+    async def _await_admission(self, wait: Wait) -> Error | None:
+        """Return None when the next step may run, or the error that a new request would get."""
+        while True:
+            async with self._turn:
+                await wait_for_script(self.engine)
+            self.engine.refresh()
+            refusal = self._ask_guards(wait)
+            if refusal is None or type(refusal) is Error:
+                return refusal
+            await trio.sleep(PAUSE_POLL_SECONDS)
+
+    def _ask_guards(self, wait: Wait) -> Reply:
+        """Keys are routed when they are used, and `maxmemory` stops no command halfway."""
+        engine = self.engine
+        if not engine.guards.is_active:
+            return None
+        probe = Session(engine, wait.session.id, wait.db)  # a guard may block it
+        probe.wake = lambda: None
+        request = probe, wait.command, wait.argv
+        refusal = engine.guards.ask(STAGE_SHUTDOWN, STAGE_SHUTDOWN, *request)
+        if refusal is None:
+            refusal = engine.guards.ask(STAGE_DISK, STAGE_PAUSE, *request)
+        if probe.blocked is not None:
+            engine.blocking.cancel(probe.blocked)
+        return refusal
+
+    def _interrupt(self, execution: Execution, wait: Wait, refusal: Error) -> None:
+        if wait.command.flags & WRITE and execution.has_written:
+            refusal = Error(INTERRUPTED % refusal.text)
+        if wait.session.blocked is wait:
+            self.engine.blocking.finish(wait, refusal)
+
+    def tick(self, now_ns: int) -> None:
+        """End the reads of clients that have left."""
+        for session in self._suspended:
+            wait, connection = session.blocked, self._hub.connections.get(session.socket.fd)
+            if wait is not None and not wait.command.flags & WRITE:
+                if connection is not None and connection.is_abandoned:
+                    self.engine.blocking.finish(wait, CANCELLED)
+
+    def idle_time(self) -> float:
+        return 0.0 if self._suspended else MAX_IDLE_SECONDS

@@ -1,0 +1,145 @@
+"""One call of an `async def` command, which runs in atomic steps.
+
+The coroutine is no task. Each step runs inside the command's handler, and ends when the coroutine
+yields a job: something that a task awaits for it (:mod:`.coroutines`).
+"""
+
+from __future__ import annotations
+
+import types
+from collections.abc import Awaitable, Callable, Coroutine, Generator
+from typing import Any, Final, NamedTuple, TypeVar
+
+import trio
+
+from sentrio.node.engine.session import Session
+from sentrio.node.module_api.invocation import Invocation
+from sentrio.node.module_api.metadata import Entries, Metadata
+from sentrio.node.module_api.replies import make_reply
+from sentrio.node.protocol.resp import NO_REPLY, Reply
+
+T = TypeVar("T")
+Begin = Callable[[], Coroutine[Any, Any, object]]
+Exclusions = tuple[list[int], list[bytes]]  # slots and keys
+
+SLICE_NS: Final = 2_000_000
+FOREIGN_AWAIT: Final = "A command can await only the methods of its Context"
+
+
+class Restart(BaseException):
+    """Makes a command that has changed nothing start over. Modules must not catch it."""
+
+
+class Job(NamedTuple):
+    """What a suspended command waits for. It must not use the data."""
+
+    run: Callable[[], Awaitable[object]]
+
+
+@types.coroutine
+def suspend(run: Callable[[], Awaitable[T]]) -> Generator[Job, T, T]:
+    """End the current step, and return the result of ``await run()`` in the next one."""
+    return (yield Job(run))
+
+
+class Execution:
+    """A command's coroutine, and what its awaits need to know.
+
+    session           the client. ``invocation`` has another one if it acts for a remote client
+    can_suspend       False in a transaction, a script or a forked child
+    can_offload       a shard function is running that a child could repeat
+    is_on_shard       a shard function is running
+    find_exclusions   set while that answers for only some of the slots
+    seen              the metadata when the command began
+    """
+
+    def __init__(
+        self,
+        session: Session,
+        invocation: Invocation,
+        begin: Begin,
+        metadata: Metadata,
+        can_suspend: bool,
+    ) -> None:
+        self.session = session
+        self.invocation = invocation
+        self.can_suspend = can_suspend
+        self.can_offload = False
+        self.is_on_shard = False
+        self.find_exclusions: Callable[[], Exclusions] | None = None
+        self.seen: Entries = metadata.revision.entries
+        self.job: Job | None = None  # None unless it is suspended
+        self._engine = session.engine
+        self._metadata = metadata
+        self._begin = begin
+        self._coroutine = begin()
+        self._outcome: object = None  # the last job's result or exception
+        self._has_written = False  # in an earlier step, or on another node
+        self._dirty = 0  # the keyspace's count of changes when this step began
+
+    @property
+    def has_written(self) -> bool:
+        """Whether the command may have had an effect, so that it must not be repeated."""
+        if self.job is not None:
+            return self._has_written
+        return self._has_written or self._engine.keyspace.dirty != self._dirty
+
+    def note_write(self) -> None:
+        """Record that another node has been asked for a change."""
+        self._has_written = True
+
+    def step(self) -> Reply:
+        """Run the coroutine. Return its reply, or NO_REPLY if it waits for :attr:`job`."""
+        self.job = None
+        self._dirty = self._engine.keyspace.dirty
+        self.invocation.is_running = True
+        try:
+            job = self._advance()
+        except StopIteration as end:
+            return make_reply(end.value)
+        except Exception:
+            raise
+        except BaseException as error:
+            raise RuntimeError("A module cannot end the server") from error
+        finally:
+            self.invocation.finish(False)
+        self._has_written = self.has_written
+        self.job = job
+        return NO_REPLY
+
+    def _advance(self) -> Job:
+        outcome, self._outcome = self._outcome, None
+        try:
+            if isinstance(outcome, BaseException):
+                job = self._coroutine.throw(outcome)
+            else:
+                job = self._coroutine.send(outcome)
+        except Restart:
+            self._has_written = False
+            self.seen = self._metadata.revision.entries
+            self._coroutine = self._begin()
+            job = self._coroutine.send(None)
+        if not isinstance(job, Job):
+            self.close()
+            raise TypeError(FOREIGN_AWAIT)
+        return job
+
+    async def await_job(self, job: Job) -> None:
+        """Keep a job's outcome for the next step."""
+        try:
+            self._outcome = await job.run()
+        except (Exception, Restart) as error:
+            self._outcome = error
+
+    async def checkpoint(self) -> None:
+        """End the step if it has used up its time slice."""
+        engine = self._engine
+        if self.can_suspend and engine.clock.monotonic_ns() - engine.ended_ns >= SLICE_NS:
+            await suspend(trio.lowlevel.checkpoint)
+
+    def close(self) -> None:
+        """End the coroutine where it is. Its `finally` clauses run."""
+        try:
+            self._coroutine.close()
+        except Exception as error:
+            self._engine.report_bug(self.invocation.command, error)

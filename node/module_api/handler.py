@@ -1,0 +1,67 @@
+"""The engine's handler for a command of a module."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from sentrio.node.engine.session import Session
+from sentrio.node.module_api.context import Context
+from sentrio.node.module_api.invocation import Invocation, SessionPool
+from sentrio.node.module_api.parser import Parser
+from sentrio.node.module_api.replies import make_reply
+from sentrio.node.protocol.resp import Reply
+
+if TYPE_CHECKING:
+    from sentrio.node.module_api.server import Server
+
+
+class Binding:
+    """What the handlers of a module need of the server that has loaded it."""
+
+    def __init__(self, server: Server, pool: SessionPool) -> None:
+        self.server = server
+        self.pool = pool
+
+
+class Handler:
+    """Calls a module's function. The command table binds :meth:`execute` to a :class:`Binding`."""
+
+    def __init__(
+        self, function: Callable[..., Any], parser: Parser, is_deterministic: bool, is_async: bool
+    ) -> None:
+        self._function = function
+        self._parser = parser
+        self._is_deterministic = is_deterministic
+        self._is_async = is_async
+
+    def execute(self, binding: Binding, session: Session, argv: list[bytes]) -> Reply:
+        """Return the reply. The engine turns an exception into an error reply and a log entry."""
+        command = session.running
+        assert command is not None
+        invocation = Invocation(session, command, argv, binding.pool, self._is_deterministic)
+        ctx = Context(binding.server, invocation)
+        if self._is_async:
+            begin = partial(self._make_coroutine, ctx, argv)
+            return binding.server._coroutines.execute(session, invocation, begin)
+        values: list[object] = [ctx]
+        options = self._parser.parse(argv, values)
+        function = self._function
+        has_failed = True
+        try:
+            result = function(*values) if options is None else function(*values, **options)
+            reply = make_reply(result)
+            has_failed = False
+        except Exception:
+            raise
+        except BaseException as error:
+            raise RuntimeError("A module cannot end the server") from error
+        finally:
+            invocation.finish(has_failed)
+        return reply
+
+    def _make_coroutine(self, ctx: Context, argv: list[bytes]) -> Any:
+        values: list[object] = [ctx]
+        options = self._parser.parse(argv, values)
+        return self._function(*values, **(options or {}))

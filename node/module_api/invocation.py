@@ -1,0 +1,355 @@
+"""One call of a module's function: which keys it may use, what it calls, and what it has changed.
+
+A command that declares keys may use only those. They have passed all checks (ACL, routing, locks),
+and only they are copied for a request that spans shards. A function without declared keys, such as
+a timer, may use any key, and each use is checked like a command in a script.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from mypy_extensions import mypyc_attr
+
+from sentrio.node.engine.arguments import WRONG_TYPE, arity_error
+from sentrio.node.engine.command import MAY_REPLICATE, MODULE, NOSCRIPT, READONLY, WRITE, Command
+from sentrio.node.engine.engine import Engine
+from sentrio.node.engine.guards import STAGE_ROUTE
+from sentrio.node.engine.session import GATE_READS, GATE_RESTRICTED, MODULE_ADDRESS, Session
+from sentrio.node.keyspace.database import EVENT_MODULE
+from sentrio.node.module_api.changes import OpenValue
+from sentrio.node.module_api.value_type import TypeMethods
+from sentrio.node.protocol.resp import Error, Reply, ReplyError
+from sentrio.node.structures.module_value import ModuleValue
+
+MAX_CALL_DEPTH: Final = 32
+
+UNDECLARED_KEY: Final = b"ERR '%b' uses the undeclared key '%b'. Make it a parameter of type Key."
+NOT_A_WRITE: Final = b"ERR '%b' attempted to write. Declare it with write=True."
+NOT_CALLABLE: Final = b"ERR '%b' cannot call '%b'"
+NOT_SERVED: Final = b"ERR '%b' uses a key that this node cannot serve now: %b"
+STILL_EDITED: Final = b"ERR '%b' cannot call '%b' on a key that it has edited. Call that first."
+ON_COPIES: Final = (
+    b"ERR '%b' cannot call '%b' in a request that spans several slots. Give all keys the same hash "
+    b"tag."
+)
+TOO_DEEP: Final = b"ERR Commands of modules call each other more than %d levels deep"
+
+
+class SessionPool:
+    """The sessions in which modules call commands, one for each level of nesting."""
+
+    def __init__(self) -> None:
+        self._idle: list[Session] = []
+        self._depth = 0
+
+    def acquire(self, caller: Session) -> Session:
+        """Return a session that acts for ``caller``, and never blocks."""
+        if self._depth >= MAX_CALL_DEPTH:
+            raise ReplyError(TOO_DEEP % MAX_CALL_DEPTH)
+        self._depth += 1
+        session = self._idle.pop() if self._idle else _make_session(caller.engine)
+        session.engine = caller.engine  # a transaction over several slots has engines of its own
+        session.caller = caller.caller or caller
+        session.db = caller.db
+        session.user = caller.user
+        session.gate = caller.gate & (GATE_READS | GATE_RESTRICTED)
+        session.from_master = caller.from_master
+        session.asking = caller.asking
+        session.modes.read_only = caller.modes.read_only
+        return session
+
+    def release(self, session: Session) -> None:
+        session.caller = None
+        self._depth -= 1
+        self._idle.append(session)
+
+
+def _make_session(engine: Engine) -> Session:
+    session = Session(engine, 0, engine.keyspace.databases[0])
+    session.socket.address = MODULE_ADDRESS
+    session.protocol = 3
+    session.in_exec = True
+    return session
+
+
+@mypyc_attr(acyclic=True, free_list_len=1)
+class Invocation:
+    """The engine's side of a :class:`Context`. :meth:`finish` must follow the module's code.
+
+    ``by_request`` is true while logging ``argv`` would replicate all changes (:mod:`.changes`).
+    The data can be used only while ``is_running`` is set.
+    """
+
+    def __init__(
+        self,
+        session: Session,
+        command: Command,
+        argv: list[bytes],
+        pool: SessionPool,
+        by_request: bool,
+    ) -> None:
+        self.session = session
+        self.command = command
+        self.requested = command.name  # what the client has sent, perhaps to another shard
+        self.argv = argv
+        self.by_request = by_request
+        self.is_running = True
+        self._pool = pool
+        self._declared: set[bytes] | None = None  # found when they are first needed
+        self._open: dict[bytes, OpenValue] = {}
+        self._deleted: list[bytes] = []  # not logged yet
+        self._owns_unit = False
+
+    # Checks.
+
+    def check_access(self, is_write: bool) -> None:
+        """Raise an error unless the function may read, or also write, at this moment."""
+        if not self.is_running:
+            raise RuntimeError("The call of this Context has ended. Keep `ctx.server` instead.")
+        if is_write and not self.command.flags & WRITE:
+            raise ReplyError(NOT_A_WRITE % self.command.name)
+
+    def _check_key(self, key: bytes, is_write: bool) -> None:
+        self.check_access(is_write)
+        _check_bytes("A key", key)
+        if self.command.spec.keys:
+            self._check_declared(key)
+            return
+        argv = [b"DEL" if is_write else b"GET", key]
+        session = self._pool.acquire(self.session)
+        try:
+            command = self._find_command(argv)
+            self._admit(session, command, argv)
+            if session.gate & GATE_READS and not self.command.flags & WRITE:
+                for track in session.engine.observers.reads:
+                    track(session, command, argv)
+        finally:
+            self._pool.release(session)
+
+    def _check_declared(self, key: bytes) -> None:
+        argv = self.argv
+        first = self.command.spec.keys[0].index
+        if first < len(argv) and key is argv[first]:
+            return
+        if self._declared is None:
+            self._declared = {argv[at] for at in self.command.key_positions(argv)}
+        if key not in self._declared:
+            raise ReplyError(UNDECLARED_KEY % (self.command.name, key[:128]))
+
+    def _admit(self, session: Session, command: Command, argv: list[bytes]) -> None:
+        """Check a request that the declaration does not cover."""
+        engine = session.engine
+        if session.gate & GATE_RESTRICTED:
+            denial = engine.users.check(session, command, argv, b"module")
+            if denial is not None:
+                raise ReplyError(b"NOPERM " + denial.explain(session.user.name))
+        refusal = engine.guards.ask(STAGE_ROUTE, STAGE_ROUTE, session, command, argv)
+        if type(refusal) is Error:  # a redirect would make the client repeat the earlier writes
+            raise ReplyError(NOT_SERVED % (self.command.name, refusal.text))
+
+    # Values.
+
+    def _find(self, key: bytes, methods: TypeMethods, is_write: bool) -> ModuleValue | None:
+        self._check_key(key, is_write)
+        db = self.session.db
+        value = db.find_for_write(key) if self.command.flags & WRITE else db.view(key)
+        if value is None:
+            return None
+        if not isinstance(value, ModuleValue) or value.type_name != methods.name:
+            raise ReplyError(WRONG_TYPE)
+        return value
+
+    def _track(
+        self, key: bytes, value: ModuleValue, methods: TypeMethods, is_new: bool
+    ) -> OpenValue:
+        opened = self._open.get(key)
+        if opened is None or opened.value is not value:
+            opened = OpenValue(key, value, methods, self.command.name)
+            if not (self.by_request or is_new):
+                opened.saved = methods.save(value)
+            self._open[key] = opened
+        return opened
+
+    def find(
+        self, key: bytes, methods: TypeMethods, is_write: bool, event: bytes | None
+    ) -> ModuleValue | None:
+        """Return a key's value. With ``is_write``, the module may change it in place."""
+        _check_bytes("An event", event or b"")
+        if is_write:
+            self._check_key(key, False)  # an edit reads, too
+        value = self._find(key, methods, is_write)
+        # Replication by value also notices a change that the module has not announced.
+        if value is not None and (is_write or (self.command.flags & WRITE and not self.by_request)):
+            opened = self._track(key, value, methods, False)
+            opened.event = event or opened.event
+            opened.is_edited |= is_write
+        return value
+
+    def store(self, key: bytes, methods: TypeMethods, content: Any, event: bytes | None) -> None:
+        """Create a key, or replace its value by one of the same type."""
+        _check_bytes("An event", event or b"")
+        value = self._find(key, methods, True)
+        is_new = value is None
+        if value is None:
+            db = self.session.db
+            value = ModuleValue(db.keyspace.limits, methods.name, content)
+            db.put(key, value)
+        opened = self._track(key, value, methods, is_new)
+        opened.event = event or opened.event
+        opened.is_set = opened.is_edited = True
+        value.content = content
+
+    def delete(self, key: bytes, event: bytes | None) -> bool:
+        """Delete a key of any type, and return whether it existed."""
+        _check_bytes("An event", event or b"")
+        self._check_key(key, True)
+        db = self.session.db
+        if not db.touch(key):
+            return False
+        self._open.pop(key, None)
+        self._deleted.append(key)
+        db.delete(key)
+        db.changed(key, None, EVENT_MODULE, event or self.command.name)
+        return True
+
+    # Other commands.
+
+    def call(self, argv: list[bytes]) -> Reply:
+        """Execute a request as a part of this command. Raises ReplyError if it is not allowed."""
+        command = self._find_command(argv)
+        self.check_access(command.flags & WRITE != 0 or _is_message(command))
+        engine = self.session.engine
+        session = self._pool.acquire(self.session)
+        try:
+            self._check_request(session, command, argv)
+            self._begin_unit()
+            self._replicate_values()  # the log must have them before the effects of this call
+            if self._open and command.flags & MODULE and command.flags & WRITE:
+                self._release_values(command, argv)
+            began_ns, spent_ns = engine.ended_ns, engine.statistics.spent_ns
+            reply = engine.call(session, command, argv)
+            # The duration of the module's command includes that of this one.
+            engine.ended_ns, engine.statistics.spent_ns = began_ns, spent_ns
+        finally:
+            self._pool.release(session)
+        if self._open:
+            self._drop_moved()
+        return reply
+
+    def _find_command(self, argv: list[bytes]) -> Command:
+        command = self.session.engine.table.find_logged(argv)
+        if isinstance(command, Error):
+            if not self.session.engine.components:
+                raise ReplyError(ON_COPIES % (self.command.name, argv[0][:128]))
+            raise ReplyError(command.text)
+        if not command.accepts(len(argv)):
+            raise arity_error(command.name)
+        return command
+
+    def _check_request(self, session: Session, command: Command, argv: list[bytes]) -> None:
+        if command.flags & NOSCRIPT or command.name == b"select" or command.name == b"migrate":
+            raise ReplyError(NOT_CALLABLE % (self.command.name, command.name))
+        if not self.command.spec.keys:
+            self._admit(session, command, argv)
+            return
+        try:
+            positions = command.key_positions(argv)
+        except ValueError:
+            return  # the handler reports the error
+        for at in positions:
+            self._check_declared(argv[at])
+        if _has_unnamed_keys(command, argv) if positions else command.flags & (READONLY | WRITE):
+            text = NOT_CALLABLE % (self.command.name, command.name)
+            raise ReplyError(text + b", which uses keys other than the declared ones")
+        if not positions:
+            self._admit(session, command, argv)
+
+    def _release_values(self, command: Command, argv: list[bytes]) -> None:
+        """Leave values to another module command. Both could not keep track of the same one."""
+        for key in [argv[at] for at in command.key_positions(argv)] or list(self._open):
+            if key in self._open:
+                if self._open[key].is_edited:
+                    raise ReplyError(STILL_EDITED % (self.command.name, command.name))
+                self._open.pop(key).detach()
+
+    def _drop_moved(self) -> None:
+        for key, opened in list(self._open.items()):
+            if self.session.db.stored(key) is not opened.value:
+                del self._open[key]
+                opened.detach()
+
+    # Replication.
+
+    def _begin_unit(self) -> None:
+        propagation = self.session.engine.propagation
+        if not propagation.in_unit:
+            propagation.begin_unit()
+            self._owns_unit = True
+
+    def _replicate_values(self) -> None:
+        """Log the changes so far by value. If a value fails, raise after logging the others."""
+        self.by_request = False
+        if not (self._open or self._deleted):
+            return
+        session = self.session
+        self._begin_unit()
+        session.propagate_nothing()
+        while self._deleted:
+            session.propagate([b"DEL", self._deleted.pop()])
+        failure: Exception | None = None
+        for opened in self._open.values():
+            try:
+                opened.replicate(session)
+            except Exception as error:
+                failure = error
+        session.engine.propagation.settle(session, self.argv)
+        if failure is not None:
+            self._drop_moved()
+            raise failure
+
+    def _report_values(self) -> None:
+        try:
+            for opened in self._open.values():
+                opened.report(self.session)
+        except Exception:
+            self._replicate_values()  # the request would fail on the replicas, too
+            raise
+
+    def finish(self, has_failed: bool) -> None:
+        """Report and log all changes. A coroutine does so whenever it is suspended."""
+        self.is_running = False
+        try:
+            if self.by_request and not has_failed:
+                self._report_values()
+            else:
+                self._replicate_values()
+        finally:
+            if not self.by_request:
+                while self._open:
+                    self._open.popitem()[1].close()
+            if self._owns_unit:
+                self._owns_unit = False
+                self.session.engine.propagation.end_unit()
+
+
+def _check_bytes(what: str, value: object) -> None:
+    """Make the check that compiled code makes by itself."""
+    if not isinstance(value, bytes):
+        raise TypeError(f"{what} must be bytes, not {type(value).__name__}")
+
+
+def _has_unnamed_keys(command: Command, argv: list[bytes]) -> bool:
+    """Return whether a request with keys also uses patterns of keys, or another database."""
+    name = command.name
+    if name.startswith(b"sort"):
+        return any(
+            argv[at - 1].lower() in (b"by", b"get") and b"*" in argv[at]
+            for at in range(3, len(argv))
+        )
+    return name == b"move" or (name == b"copy" and b"db" in [word.lower() for word in argv[3:]])
+
+
+def _is_message(command: Command) -> bool:
+    """Return whether a command is PUBLISH or SPUBLISH, which a repeated read must not send."""
+    return command.flags & (MAY_REPLICATE | READONLY) == MAY_REPLICATE

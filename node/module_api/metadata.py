@@ -1,0 +1,157 @@
+"""The definitions that modules store beside the keys, such as those of search indexes.
+
+They are small and rarely change, so each change makes a new revision of the whole. The command log,
+snapshots and other shards all get complete revisions, and a deletion needs no tombstone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final, NamedTuple
+
+from sentrio.node.engine.engine import Engine
+from sentrio.node.engine.session import Session
+from sentrio.node.keyspace.database import Database
+from sentrio.node.keyspace.observer import KeyspaceObserver
+from sentrio.node.protocol.packing import pack_words, unpack_words
+from sentrio.node.protocol.resp import ReplyError
+
+LOG_NAME: Final = b"sentrio-modules"
+MAX_METADATA_BYTES: Final = 4 * 1024 * 1024
+MAX_LINEAGE: Final = 64
+RANDOM_BITS: Final = 32
+
+TOO_LARGE: Final = b"ERR The metadata of modules would exceed 4 MB. Drop unused definitions."
+
+# Both are by module and by name. In changes, None deletes an entry.
+Entries = Mapping[str, Mapping[bytes, bytes]]
+Changes = Mapping[str, Mapping[bytes, bytes | None]]
+
+
+class Revision(NamedTuple):
+    """The metadata of all modules at one time. It is never changed.
+
+    ``lineage`` has its version, and then those of its latest ancestors. A version is a hybrid
+    logical clock in milliseconds, followed by random bits that make it unique.
+
+    >>> revision = Revision((7, 0), {"search": {b"books": b"..."}})
+    >>> parse_revision(revision.encode()) == revision
+    True
+    """
+
+    lineage: tuple[int, ...]
+    entries: Entries
+
+    @property
+    def version(self) -> int:
+        return self.lineage[0]
+
+    def encode(self) -> bytes:
+        """Return the form that it has in files and between nodes."""
+        words = [b" ".join(b"%x" % version for version in self.lineage)]
+        for module, entries in self.entries.items():
+            for name, value in entries.items():
+                words += module.encode(), name, value
+        return pack_words(words)
+
+
+INITIAL: Final = Revision((0,), {})
+
+
+def parse_revision(data: bytes) -> Revision:
+    """Return an encoded revision, or the initial one for b"". Raises ValueError."""
+    if not data:
+        return INITIAL
+    lineage, *words = unpack_words(data)
+    entries: dict[str, dict[bytes, bytes]] = {}
+    for module, name, value in zip(words[::3], words[1::3], words[2::3], strict=True):
+        entries.setdefault(module.decode(), {})[name] = value
+    return Revision(tuple(int(word, 16) for word in lineage.split(b" ")), entries)
+
+
+class Metadata(KeyspaceObserver):
+    """A server's revision, as a LoggedState. Entries of modules that are not loaded are kept."""
+
+    def __init__(self, engine: Engine) -> None:
+        super().__init__()
+        self.revision = INITIAL
+        self.on_change: list[Callable[[str], None]] = []  # called with the module's name
+        self._engine = engine
+        engine.keyspace.logged_states[LOG_NAME] = self
+        engine.keyspace.observe(self)
+        engine.observers.flushes.append(self._erase_everywhere)
+
+    def get(self, module: str) -> Mapping[bytes, bytes]:
+        """Return the entries of one module."""
+        return self.revision.entries.get(module, {})
+
+    def derive(self, base: Revision, changes: Changes) -> Revision:
+        """Return a successor of a revision. Raises ReplyError if it is too large."""
+        entries = dict(base.entries)
+        for module, changed in changes.items():
+            merged = {**entries.pop(module, {}), **changed}
+            if kept := {name: value for name, value in merged.items() if value is not None}:
+                entries[module] = kept
+        revision = Revision(self._extend_lineage(base), entries)
+        if len(revision.encode()) > MAX_METADATA_BYTES:
+            raise ReplyError(TOO_LARGE)
+        return revision
+
+    def _extend_lineage(self, base: Revision) -> tuple[int, ...]:
+        keyspace = self._engine.keyspace
+        time = max(keyspace.now, (base.version >> RANDOM_BITS) + 1)
+        version = time << RANDOM_BITS | keyspace.random.getrandbits(RANDOM_BITS)
+        return (version, *base.lineage)[:MAX_LINEAGE]
+
+    def store(self, session: Session, revision: Revision) -> None:
+        """Adopt and log a revision, as an effect of the session's running command."""
+        keyspace, propagation = self._engine.keyspace, self._engine.propagation
+        keyspace.dirty += 1
+        keyspace.pending = True
+        session.propagate_nothing()
+        propagation.log_entry(LOG_NAME, revision.encode())
+        propagation.settle(session, [])
+        self._replace(revision)
+
+    def forget(self, session: Session) -> None:
+        """Return to the initial revision, over which that of any other node wins."""
+        if self.revision.version:
+            self.store(session, INITIAL)
+
+    def _replace(self, revision: Revision) -> None:
+        old, self.revision = self.revision.entries, revision
+        for module in {**old, **revision.entries}:
+            if old.get(module) != revision.entries.get(module):
+                for notify in self.on_change:
+                    notify(module)
+
+    # Flushes.
+
+    def _erase_everywhere(self, session: Session, databases: list[Database]) -> None:
+        """Make a client's flush of a shard a revision, or the other shards would undo it."""
+        cluster = self._engine.cluster
+        if cluster is None or session.is_replaying or databases[0].index:
+            return
+        if self.revision.entries and cluster.list_shard_slots():
+            self._replace(Revision(self._extend_lineage(self.revision), {}))
+            self._engine.keyspace.pending = True  # one transaction with the flush
+            self._engine.propagation.log_entry(LOG_NAME, self.dump())
+
+    def flushed(self, databases: list[Database]) -> None:
+        if databases[0].index == 0 and self.revision.entries:
+            self._replace(INITIAL)
+
+    # LoggedState.
+
+    def dump(self) -> bytes:
+        return self.revision.encode() if self.revision.version else b""
+
+    def restore(self, entry: bytes) -> None:
+        try:
+            revision = parse_revision(entry)
+        except ValueError:
+            self._engine.log.warning("Ignoring malformed metadata of modules")
+        else:
+            self._replace(revision)
+
+    replay = restore

@@ -1,0 +1,247 @@
+"""The declarations of a module. They hold no state, so several servers can share them."""
+
+from __future__ import annotations
+
+import inspect
+import re
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from typing import Any, Final, NamedTuple, TypeVar
+
+from sentrio.node.acl.categories import CATEGORIES
+from sentrio.node.config import Directive
+from sentrio.node.config.modules import is_module_directive
+from sentrio.node.engine.command import Group
+from sentrio.node.keyspace.data_type import DataType
+from sentrio.node.module_api.context import Context
+from sentrio.node.module_api.handler import Handler
+from sentrio.node.module_api.server import Server
+from sentrio.node.module_api.setting import S, Setting, make_directive
+from sentrio.node.module_api.signature import describe_syntax, find_arity, find_keys, make_parser
+from sentrio.node.module_api.sizes import estimate_memory
+from sentrio.node.module_api.value_type import T, TypeMethods, ValueType
+from sentrio.node.protocol.number import MAX_INTEGER, MIN_INTEGER
+
+F = TypeVar("F", bound=Callable[..., Any])
+Callback = Callable[[Server], None]
+InfoCallback = Callable[[Server], Mapping[str, object]]
+ShardCallback = Callable[[Context, bytes], bytes | Awaitable[bytes]]
+
+NAME: Final = re.compile(r"[\w.-]+", re.ASCII)
+
+
+class ShardFunction(NamedTuple):
+    """The result of :meth:`Module.shard_function`, which :meth:`Context.gather` takes."""
+
+    name: str
+    function: ShardCallback
+    is_write: bool
+
+
+class Declarations:
+    """Everything that a module has declared, in the engine's terms."""
+
+    def __init__(self, name: str, category: str) -> None:
+        self.group = Group(category, category, name)
+        self.types: list[DataType] = []
+        self.directives: list[Directive] = []
+        self.sections: dict[str, InfoCallback] = {}
+        self.shard_functions: dict[str, ShardFunction] = {}
+        self.on_load: list[Callback] = []
+        self.on_metadata: list[Callback] = []
+
+
+class Module:
+    """A module. A file or package that `loadmodule` names has one, in the variable ``module``.
+
+    ``name`` and ``version`` appear in MODULE LIST. ``category`` is the ACL category of its commands
+    and their group in COMMAND DOCS, by default the name in lower case. All methods raise ValueError
+    or TypeError for an invalid declaration.
+    """
+
+    def __init__(self, name: str, *, version: int = 1, category: str = "") -> None:
+        _check_name("module", name)
+        if type(version) is not int or not 0 <= version <= MAX_INTEGER:
+            raise TypeError(f"The version of the module {name} must be an integer, such as 10200")
+        if (category or name.lower()) in CATEGORIES:
+            raise ValueError(f"The ACL category of the module {name} is Redis's: set `category`")
+        self.name = name
+        self.version = version
+        self._declared = Declarations(name, category or name.lower())
+
+    def command(
+        self,
+        name: str,
+        *,
+        write: bool = False,
+        deterministic: bool = False,
+        allow_oom: bool = False,
+        fast: bool = False,
+        complexity: str = "",
+        since: str = "1.0.0",
+        syntax: str = "",
+        arity: int | None = None,
+    ) -> Callable[[F], F]:
+        """Return a decorator that makes a function a command. Two words name a subcommand.
+
+        The function takes a :class:`Context`, and then the command's arguments as their type hints
+        say. The first line of its docstring is the summary in COMMAND DOCS.
+
+        write           it may change data, so only a master executes it
+        deterministic   its changes depend only on its arguments and its keys' values, so replicas
+                        can repeat the request instead of receiving whole values
+        allow_oom       it may write even if `maxmemory` is exceeded, because it frees memory
+        fast            it takes O(1) or O(log N): the ACL category ``@fast``
+        complexity      for COMMAND DOCS, like ``since``
+        syntax          for a function that takes `Arguments`, like ``arity``
+        """
+        if callable(name):
+            raise TypeError('A command needs a name: write @module.command("shop.buy")')
+        words = name.lower().split(" ", 1)
+        for word in words:
+            _check_name("command", word)
+        flags = ["module", "write" if write else "readonly"]
+        flags += ["denyoom"] * (write and not allow_oom) + ["fast"] * fast
+
+        def declare(function: F) -> F:
+            parser = make_parser("|".join(words), function)
+            keys = find_keys(parser, "RW access update" if write else "RO access")
+            is_async = inspect.iscoroutinefunction(function)
+            if is_async and keys:
+                raise TypeError(
+                    f"The command {name} has keys, so it must be atomic: remove `async`"
+                )
+            if deterministic and not keys:
+                raise TypeError(f"The command {name} needs a Key parameter to be deterministic")
+            self._reserve(words, since)
+            self._declared.group.command(
+                parser.name.decode(),
+                arity or find_arity(parser),
+                " ".join(flags),
+                keys=keys,
+                since=since,
+                complexity=complexity,
+                summary=(function.__doc__ or "").strip().partition("\n")[0],
+                syntax=syntax or describe_syntax(parser),
+            )(Handler(function, parser, deterministic, is_async).execute)
+            return function
+
+        return declare
+
+    def _reserve(self, words: list[str], since: str) -> None:
+        """Check that a command's name is free, and declare its container if it needs one."""
+        group = self._declared.group
+        specs = {spec.name: spec for spec in group.specs}
+        container = specs.get(words[0])
+        if "|".join(words) in specs or (container is not None and container.function is not None):
+            raise ValueError(f"The command {words[0]} is declared twice: rename one of them")
+        if len(words) > 1 and container is None:
+            summary = f"A container for {words[0].upper()} commands."
+            group.container(words[0], flags="module", since=since, summary=summary)
+
+    def data_type(
+        self,
+        name: str,
+        *,
+        save: Callable[[T], bytes],
+        load: Callable[[bytes], T],
+        version: int = 0,
+        other_versions: Mapping[int, Callable[[bytes], T]] | None = None,
+        measure: Callable[[T], int] = estimate_memory,
+        copy: Callable[[T], T] | None = None,
+        rewrite: Callable[[bytes, T], Iterable[list[bytes]]] | None = None,
+    ) -> ValueType[T]:
+        """Declare a data type whose values are any Python objects.
+
+        name             the reply of TYPE. It identifies the type in files, where Redis's format
+                         requires exactly 9 letters, digits, ``-`` or ``_``
+        save             serializes a value
+        load             the reverse. It must raise an exception for invalid data, since clients can
+                         send any with RESTORE. Never use pickle
+        version          of the serialized form, from 0 to 1023
+        other_versions   the ``load`` for each other version that files may have
+        measure          returns the bytes of memory that a value takes; by default an estimate
+        copy             for COPY; by default ``load(save(value))``
+        rewrite          returns the requests that recreate a key; by default a RESTORE
+        """
+        if any(each.name == name.lower() for each in self._declared.types):
+            raise ValueError(f"The data type {name} is declared twice: rename one of them")
+        loaders = {**(other_versions or {}), version: load}
+        methods = TypeMethods(name, version, save, loaders, measure, copy, rewrite)
+        self._declared.types.append(methods.data_type)
+        return ValueType(methods)
+
+    def directive(
+        self,
+        name: str,
+        default: S,
+        summary: str,
+        *,
+        minimum: int = MIN_INTEGER,
+        maximum: int = MAX_INTEGER,
+        choices: Sequence[str] = (),
+    ) -> Setting[S]:
+        """Declare a directive for the config file, the command line and CONFIG.
+
+        As in Redis, ``name`` has the form ``module.directive``. The type of ``default`` is that of
+        the directive. An `int` may have bounds, and a `str` may have ``choices`` in lower case.
+        """
+        _check_name("directive", name)
+        name = name.lower()
+        if not is_module_directive(name):
+            raise ValueError(f"The directive {name} lacks its prefix: call it {self.name}.{name}")
+        directives = self._declared.directives
+        if any(each.name == name for each in directives):
+            raise ValueError(f"The directive {name} is declared twice: rename one of them")
+        directives.append(make_directive(name, default, summary, minimum, maximum, choices))
+        return Setting(name, default)
+
+    def info(self, section: str) -> Callable[[InfoCallback], InfoCallback]:
+        """Return a decorator for a function that returns the fields of a section of INFO.
+
+        As in Redis, the section and its fields get the module's name as a prefix.
+        """
+        _check_name("section", section)
+
+        def declare(function: InfoCallback) -> InfoCallback:
+            _check_synchronous(function)
+            self._declared.sections[section] = function
+            return function
+
+        return declare
+
+    def on_load(self, function: Callback) -> Callback:
+        """Decorate a function that starts timers and observers. An exception cancels the loading.
+
+        At the server's start, it is called before the data are loaded.
+        """
+        _check_synchronous(function)
+        self._declared.on_load.append(function)
+        return function
+
+    def on_metadata(self, function: Callback) -> Callback:
+        """Decorate a function to call whenever :attr:`Server.metadata` has changed."""
+        _check_synchronous(function)
+        self._declared.on_metadata.append(function)
+        return function
+
+    def shard_function(self, *, write: bool = False) -> Callable[[ShardCallback], ShardFunction]:
+        """Return a decorator for a function that :meth:`Context.gather` calls on every shard."""
+
+        def declare(function: ShardCallback) -> ShardFunction:
+            functions, name = self._declared.shard_functions, function.__name__
+            if name in functions:
+                raise ValueError(f"The shard function {name} is declared twice: rename one of them")
+            functions[name] = ShardFunction(name, function, write)
+            return functions[name]
+
+        return declare
+
+
+def _check_synchronous(function: Callable[..., object]) -> None:
+    if inspect.iscoroutinefunction(function):
+        raise TypeError(f"The callback {function.__name__} would never run: remove `async`")
+
+
+def _check_name(kind: str, name: str) -> None:
+    if not NAME.fullmatch(name):
+        raise ValueError(f"The {kind} name {name!r} is invalid: use letters, digits and '._-'")

@@ -1,0 +1,65 @@
+"""How a module learns about changes of keys."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from sentrio.node.keyspace.database import EVENT_KEY_MISS, EVENT_MODULE, Database
+from sentrio.node.keyspace.keyspace import Keyspace
+from sentrio.node.keyspace.observer import KeyspaceObserver
+
+
+class Observer:
+    """Override the methods that you need, and pass an instance to :meth:`Server.observe`.
+
+    They are called on masters and replicas, in the middle of the command that makes the change. So
+    they should only take note, and leave reading the key to a later command or timer.
+    """
+
+    def key_changed(self, db: int, key: bytes) -> None:
+        """Called when a key's value or TTL was set, changed or removed, for whatever reason."""
+
+    def key_event(self, db: int, key: bytes, event: bytes) -> None:
+        """Called for a keyspace event, such as ``hset`` or ``expired``, published or not."""
+
+    def database_replaced(self, db: int) -> None:
+        """Called when any key may have changed: after a flush, SWAPDB, or loading."""
+
+
+class ObserverAdapter(KeyspaceObserver):
+    """Passes changes on. An exception goes to ``report``, since it must not end the command."""
+
+    def __init__(
+        self, observer: Observer, keyspace: Keyspace, report: Callable[[BaseException], None]
+    ) -> None:
+        cls = type(observer)
+        changes = (EVENT_KEY_MISS - 1) | EVENT_MODULE
+        super().__init__(
+            observes_keys=cls.key_changed is not Observer.key_changed,
+            event_classes=0 if cls.key_event is Observer.key_event else changes,
+        )
+        self._observer = observer
+        self._keyspace = keyspace
+        self._report = report
+
+    def _notify(self, method: Callable[..., None], *arguments: object) -> None:
+        try:
+            method(*arguments)
+        except BaseException as error:
+            self._report(error)
+
+    def key_changed(self, db: Database, key: bytes) -> None:
+        self._notify(self._observer.key_changed, db.index, key)
+
+    def event_emitted(self, db: Database, key: bytes, event: bytes) -> None:
+        self._notify(self._observer.key_event, db.index, key, event)
+
+    def flushed(self, databases: list[Database]) -> None:
+        for db in databases:
+            self._notify(self._observer.database_replaced, db.index)
+
+    def swapped(self, first: Database, second: Database) -> None:
+        self.flushed([first, second])
+
+    def loaded(self) -> None:
+        self.flushed(self._keyspace.databases)

@@ -1,0 +1,105 @@
+"""Converts between the plain Python values of modules and the engine's requests and replies."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from sentrio.node.lua.conversion import parse_reply
+from sentrio.node.protocol.number import MAX_INTEGER, MIN_INTEGER, format_double
+from sentrio.node.protocol.resp import (
+    OK,
+    BigNumber,
+    Constant,
+    Encoded,
+    Error,
+    Map,
+    Reply,
+    ReplyError,
+    SetReply,
+    Status,
+    Verbatim,
+)
+
+MAX_REPLY_DEPTH: Final = 200  # compiled code would overflow its stack on a circular reply
+
+
+def make_word(argument: object) -> bytes:
+    """Return an argument of :meth:`Context.call` as a word of a request. Raises TypeError."""
+    if isinstance(argument, bytes):
+        return argument
+    if isinstance(argument, str):
+        return argument.encode()
+    if isinstance(argument, int):
+        return _format_integer(argument)
+    if isinstance(argument, float):
+        return format_double(argument)
+    raise TypeError(f"An argument must be bytes, str, int or float, not {type(argument).__name__}")
+
+
+def _format_integer(number: int) -> bytes:
+    """Return an integer's digits. Raises ValueError beyond Python's limit on their number."""
+    return str(int(number)).encode()  # compiled, formatting with % does not check for that error
+
+
+def make_reply(result: Any, depth: int = 0) -> Reply:
+    """Return the reply for a function's result. Raises TypeError if RESP cannot express it.
+
+    Containers are copied: EXEC encodes its replies after later commands may have changed them.
+    """
+    kind = type(result)
+    if kind is bytes or result is None or result is OK or kind is bool or kind is float:
+        return result
+    if depth > MAX_REPLY_DEPTH:
+        raise TypeError(f"A reply cannot be nested more than {MAX_REPLY_DEPTH} levels deep")
+    if isinstance(result, list):
+        return _make_replies(result, depth)
+    if isinstance(result, str):
+        return result.encode("utf-8", "surrogateescape")
+    if isinstance(result, int):
+        return (
+            int(result)
+            if MIN_INTEGER <= result <= MAX_INTEGER
+            else BigNumber(_format_integer(result))
+        )
+    if isinstance(result, dict):
+        return Map(_make_replies([part for pair in result.items() for part in pair], depth))
+    if isinstance(result, Status):
+        return Status(result.text.replace(b"\r", b" ").replace(b"\n", b" "))
+    if isinstance(result, tuple):
+        return _make_replies(list(result), depth)
+    if isinstance(result, (set, frozenset)):
+        return SetReply(_make_replies(list(result), depth))
+    if isinstance(result, float):
+        return float(result)
+    if isinstance(result, bytearray):
+        return bytes(result)
+    raise TypeError(f"A command cannot reply with {kind.__name__}: convert it to a built-in type")
+
+
+def _make_replies(items: list[Any], depth: int) -> list[Reply]:
+    return [item if type(item) is bytes else make_reply(item, depth + 1) for item in items]
+
+
+def make_result(reply: Reply) -> Any:
+    """Return a command's RESP3 reply as plain Python values. Raises ReplyError for an error."""
+    kind = type(reply)
+    if kind is int or kind is bytes:
+        return reply
+    if kind is Error:
+        raise ReplyError(reply.text)
+    if kind is Status or kind is Verbatim:
+        return reply.text
+    if kind is list:
+        return [make_result(item) for item in reply]
+    if kind is Map:
+        items = make_result(reply.items)
+        return dict(zip(items[::2], items[1::2], strict=True))
+    if kind is SetReply:
+        return make_result(reply.items)
+    if kind is Encoded:
+        return make_result(parse_reply(reply.wire, 0)[0])
+    if kind is BigNumber:
+        return int(reply.text)
+    if kind is bytearray:
+        return bytes(reply)
+    return None if kind is Constant else reply

@@ -1,0 +1,156 @@
+"""A server as one of its modules sees it."""
+
+from __future__ import annotations
+
+import inspect
+import traceback
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from random import Random
+from typing import Any, TypeVar, cast
+
+from sentrio.node.engine.command import Command, Group
+from sentrio.node.module_api.background import Background, Handle
+from sentrio.node.module_api.context import Context
+from sentrio.node.module_api.coroutines import Coroutines
+from sentrio.node.module_api.database_view import DatabaseView
+from sentrio.node.module_api.handler import Binding, Handler
+from sentrio.node.module_api.invocation import SessionPool
+from sentrio.node.module_api.observer import Observer, ObserverAdapter
+from sentrio.node.module_api.parser import Parser
+from sentrio.node.module_api.setting import S, Setting
+
+T = TypeVar("T")
+
+
+class Server:
+    """A module's state, settings and background work on one server.
+
+    name        the module's name
+    arguments   the words after its path in `loadmodule` or MODULE LOAD
+    """
+
+    def __init__(
+        self, name: str, arguments: Sequence[str], background: Background, coroutines: Coroutines
+    ) -> None:
+        self.name = name
+        self.arguments = tuple(arguments)
+        self._engine = background.engine
+        self._background = background
+        self._coroutines = coroutines
+        self._binding = Binding(self, SessionPool())
+        self._states: dict[object, Any] = {}
+        self._handles: set[Handle] = set()
+        self._memory = 0
+
+    def state(self, factory: Callable[[Server], T]) -> T:
+        """Return this server's result of ``factory(server)``, which is called at the first use.
+
+        Use it instead of global variables: a test process may run several servers. The state is
+        neither saved nor replicated.
+        """
+        if factory not in self._states:
+            self._states[factory] = factory(self)
+        state: T = self._states[factory]
+        return state
+
+    def get(self, setting: Setting[S]) -> S:
+        """Return the current value of a directive."""
+        return cast("S", self._engine.config.value(setting.name))
+
+    def log(self, text: str) -> None:
+        """Write a notice to the server's log."""
+        self._engine.log.notice(f"<{self.name}> {text}")
+
+    @property
+    def now(self) -> int:
+        """The time in Unix milliseconds by which keys expire. Tests can control it."""
+        return self._engine.keyspace.now
+
+    def monotonic(self) -> float:
+        """Return the seconds of a clock that also advances during a command, for timeouts."""
+        return self._engine.clock.monotonic()
+
+    @property
+    def random(self) -> Random:
+        """The server's random numbers, which tests can seed. They are not for secrets."""
+        return self._engine.keyspace.random
+
+    @property
+    def is_loading(self) -> bool:
+        """Whether data are being loaded, from a file or from the master."""
+        return self._background.is_loading
+
+    @property
+    def metadata(self) -> Mapping[bytes, bytes]:
+        """Small definitions that are saved, replicated and the same on all shards.
+
+        :meth:`Context.update_metadata` changes them. Flushing database 0 deletes them.
+        """
+        return self._coroutines.metadata.get(self.name)
+
+    def set_memory(self, size: int) -> None:
+        """Report the bytes that the module holds outside of keys. They count for `maxmemory`."""
+        self._engine.keyspace.module_memory += int(size) - self._memory
+        self._memory = int(size)
+
+    def database(self, number: int) -> DatabaseView:
+        """Return a read-only view of a database. Raises IndexError."""
+        return DatabaseView(self._engine.keyspace.databases[number])
+
+    def observe(self, observer: Observer) -> Handle:
+        """Report changes of keys to an observer from now on."""
+        keyspace = self._engine.keyspace
+        adapter = ObserverAdapter(observer, keyspace, self._report_bug)
+        keyspace.observe(adapter)
+        return Handle(self._handles, partial(keyspace.unobserve, adapter))
+
+    def every(
+        self, seconds: float, callback: Callable[[Context], None], *, write: bool = False
+    ) -> Handle:
+        """Call a function periodically, at most ``hz`` times a second, with database 0 selected.
+
+        Each call is atomic, like a command. It is skipped if such a command could not run: during
+        loading or, with ``write``, on a replica, during a pause and while memory is full.
+        """
+        if seconds <= 0 or inspect.iscoroutinefunction(callback):
+            raise ValueError("A timer needs a positive interval, and a function without `async`")
+        name = f"{self.name}.{getattr(callback, '__name__', 'timer')}"
+        handler = Handler(callback, Parser(name.encode(), [], {}), False, False)
+        flags = "write denyoom" if write else "readonly stale"
+        group = Group("module")
+        group.command(name, 1, f"{flags} skip_monitor", since="", summary="")(handler.execute)
+        command = Command(group.specs[0], partial(handler.execute, self._binding))
+        self._background.add_timer(command, max(1, int(seconds * 1e9)))
+        return Handle(self._handles, partial(self._background.timers.pop, command))
+
+    def spawn(self, steps: Iterable[object]) -> Handle:
+        """Run a generator in the background. It should yield about twice a millisecond.
+
+        Clients are served between its steps. It can read through :meth:`database`, and is paused
+        during loading and long scripts. An exception is logged, and ends it.
+        """
+
+        def run() -> Iterator[object]:
+            try:
+                yield from steps
+            except GeneratorExit:
+                raise
+            except BaseException as error:
+                self._report_bug(error)
+            handle.cancel()
+
+        task = run()
+        handle = Handle(self._handles, partial(self._background.tasks.pop, task))
+        self._background.add_task(task)
+        return handle
+
+    def _report_bug(self, error: BaseException) -> None:
+        self._engine.statistics.unexpected += 1
+        details = "".join(traceback.format_exception(error))
+        self._engine.log.warning(f"Unexpected error in the module {self.name}:\n{details}")
+
+    def _close(self) -> None:
+        for handle in list(self._handles):
+            handle.cancel()
+        self.set_memory(0)

@@ -1,0 +1,88 @@
+"""Calls a shard function on this server, in a forked child if it says that it is slow."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+import trio
+
+from sentrio.node.engine.command import WRITE
+from sentrio.node.engine.offloading import Offloader
+from sentrio.node.module_api.execution import FOREIGN_AWAIT, Execution, suspend
+from sentrio.node.protocol.resp import Error, ReplyError
+
+Call = Callable[[], bytes | Awaitable[bytes]]
+
+CROWDED_POLL_SECONDS: Final = 0.01
+
+
+class SlowCall(BaseException):
+    """Ends a shard function that a child is to repeat. Modules must not catch it."""
+
+    def __init__(self, offloader: Offloader) -> None:
+        self.offloader = offloader
+
+
+def offload_call(execution: Execution, cost_ns: int) -> None:
+    """Raise SlowCall if the running shard function is better left to a child."""
+    offloading = execution.session.engine.offloading
+    if execution.can_offload and cost_ns >= offloading.threshold_ns:
+        if offloading.offloader is not None and offloading.offloader.is_worthwhile(cost_ns):
+            raise SlowCall(offloading.offloader)
+
+
+async def await_result(call: Call) -> bytes:
+    """Return the result of a function that may be async."""
+    result = call()
+    if isinstance(result, Awaitable):
+        result = await result
+    if not isinstance(result, bytes):
+        raise TypeError("A shard function must return bytes")
+    return result
+
+
+async def call_here(execution: Execution, call: Call) -> bytes:
+    """Return the result of a shard function. Raises its errors."""
+    execution.is_on_shard = True
+    execution.can_offload = execution.can_suspend and not execution.invocation.command.flags & WRITE
+    try:
+        while True:
+            try:
+                return await await_result(call)
+            except SlowCall as slow:
+                offloader = slow.offloader
+            if offloader.has_room():
+                execution.can_offload = False
+                return await _call_in_child(execution, offloader, call)
+            await suspend(partial(trio.sleep, CROWDED_POLL_SECONDS))
+    finally:
+        execution.is_on_shard = execution.can_offload = False
+
+
+async def _call_in_child(execution: Execution, offloader: Offloader, call: Call) -> bytes:
+    sender, receiver = trio.open_memory_channel[bytes | Error](1)
+    read = partial(_run_through, execution, call)
+    command = execution.invocation.command
+    cancel = offloader.compute(execution.session, command, read, sender.send_nowait)
+    if cancel is None:
+        return await await_result(call)
+    try:
+        result = await suspend(receiver.receive)
+    finally:
+        cancel()
+    if isinstance(result, Error):
+        raise ReplyError(result.text)
+    return result
+
+
+def _run_through(execution: Execution, call: Call) -> bytes:
+    execution.can_suspend = False
+    try:
+        await_result(call).send(None)
+    except StopIteration as end:
+        return bytes(end.value)
+    finally:
+        execution.can_suspend = True  # a simulated child is no process of its own
+    raise TypeError(FOREIGN_AWAIT)

@@ -1,0 +1,75 @@
+"""What an async command does on all shards. A server that has all keys needs no other node."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final, Protocol
+
+from sentrio.node.module_api.coroutines import Coroutines
+from sentrio.node.module_api.execution import Execution, suspend
+from sentrio.node.module_api.invocation import Invocation
+from sentrio.node.module_api.metadata import Changes
+from sentrio.node.module_api.shard_call import call_here
+from sentrio.node.protocol.resp import ReplyError
+
+if TYPE_CHECKING:
+    from sentrio.node.module_api.context import Context
+    from sentrio.node.module_api.module import ShardFunction
+
+CANNOT_WAIT: Final = (
+    b"ERR '%b' needs all shards of the cluster, so it cannot be part of a transaction or a script. "
+    b"Send it by itself."
+)
+
+
+class Shards(Protocol):
+    """The shards of a cluster. The async methods run in a task, and raise ReplyError."""
+
+    @property
+    def is_alone(self) -> bool:
+        """Whether this node serves all keys of the cluster at this moment."""
+
+    async def gather(
+        self, execution: Execution, module: str, function: ShardFunction, request: bytes
+    ) -> list[bytes]:
+        """Return results of a shard function that together cover each key once."""
+
+    async def update_metadata(self, execution: Execution, changes: Changes) -> None:
+        """Change the metadata on all shards. Raises Restart if the command has seen older ones."""
+
+
+async def gather(ctx: Context, function: ShardFunction, request: bytes) -> list[bytes]:
+    """Implement :meth:`Context.gather`."""
+    coroutines = ctx.server._coroutines
+    execution = _find_coordinator(coroutines, ctx._invocation, function.is_write)
+    shards = coroutines.shards
+    if shards is None or shards.is_alone:
+        result = await call_here(execution, partial(function.function, ctx, request))
+        if shards is None or shards.is_alone:  # otherwise slots have left meanwhile
+            return [result]
+    _check_can_wait(execution)
+    return await suspend(partial(shards.gather, execution, ctx.server.name, function, request))
+
+
+async def update_metadata(coroutines: Coroutines, invocation: Invocation, changes: Changes) -> None:
+    """Implement :meth:`Context.update_metadata`, for any number of modules."""
+    execution = _find_coordinator(coroutines, invocation, True)
+    shards, metadata = coroutines.shards, coroutines.metadata
+    if shards is None or shards.is_alone:
+        metadata.store(invocation.session, metadata.derive(metadata.revision, changes))
+    else:
+        _check_can_wait(execution)
+        await suspend(partial(shards.update_metadata, execution, changes))
+
+
+def _find_coordinator(coroutines: Coroutines, invocation: Invocation, is_write: bool) -> Execution:
+    invocation.check_access(is_write)
+    execution = coroutines.find(invocation)
+    if execution.is_on_shard:
+        raise RuntimeError("A shard function cannot use other shards")
+    return execution
+
+
+def _check_can_wait(execution: Execution) -> None:
+    if not execution.can_suspend:
+        raise ReplyError(CANNOT_WAIT % execution.invocation.command.name)

@@ -1,0 +1,107 @@
+"""A data type that a module has declared, and its registration with the keyspace."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Generic, TypeVar
+
+from sentrio.node.keyspace.data_type import DataType
+from sentrio.node.rdb.codec import Codecs
+from sentrio.node.rdb.module import module_codec
+from sentrio.node.rdb.payload import dump
+from sentrio.node.structures.collection import Limits
+from sentrio.node.structures.digest import mix
+from sentrio.node.structures.module_value import HOLDER_BYTES, ModuleValue
+
+T = TypeVar("T")
+
+
+class ValueType(Generic[T]):
+    """The result of :meth:`Module.data_type`, which the methods of a :class:`Context` take."""
+
+    def __init__(self, methods: TypeMethods) -> None:
+        self.name = methods.name
+        self._methods = methods
+
+
+class TypeMethods:
+    """Adapts the functions of a module's type to the keyspace. See :meth:`Module.data_type`."""
+
+    def __init__(
+        self,
+        name: str,
+        version: int,
+        save: Callable[[Any], object],
+        loaders: Mapping[int, Callable[[bytes], Any]],
+        measure: Callable[[Any], Any],
+        copy: Callable[[Any], Any] | None,
+        rewrite: Callable[[bytes, Any], Iterable[list[bytes]]] | None,
+    ) -> None:
+        self.name = name
+        self.load = loaders[version]
+        self._save = save
+        self._loaders = loaders
+        self._measure = measure
+        self._copy = copy
+        self._rewrite = rewrite
+        codec = module_codec(name, version, self.save, self._restore)
+        self._codecs = Codecs()
+        self._codecs.add(codec, ())
+        self.data_type = DataType(
+            name,
+            value_classes=(),
+            groups=(),
+            codec=codec,
+            rewrite=self._list_requests,
+            digest=self._mix,
+            copy=self._copy_value,
+        )
+
+    def save(self, value: ModuleValue) -> bytes:
+        """Return the serialized content. Raises ValueError or TypeError."""
+        try:
+            data = self._save(value.content)
+        except Exception as error:
+            raise ValueError(f"A value of module type '{self.name}' cannot be saved") from error
+        if not isinstance(data, bytes):
+            raise TypeError(f"`save` of {self.name} must return bytes, not {type(data).__name__}")
+        return data
+
+    def measure(self, value: ModuleValue) -> None:
+        """Update ``value.memory``."""
+        result = self._measure(value.content)
+        size: int = result if isinstance(result, int) else int(result)
+        value.memory = HOLDER_BYTES + max(0, size)
+
+    def make_restore(self, key: bytes, value: ModuleValue, deadline: int | None) -> list[bytes]:
+        """Return the request that gives a key this value and deadline (Unix milliseconds)."""
+        payload = dump(self._codecs, value, False)
+        return [b"RESTORE", key, b"%d" % (deadline or 0), payload, b"REPLACE", b"ABSTTL"]
+
+    def wrap(self, content: Any, limits: Limits) -> ModuleValue:
+        """Return a value for the keyspace, with its memory measured."""
+        value = ModuleValue(limits, self.name, content)
+        self.measure(value)
+        return value
+
+    def _restore(self, data: bytes, version: int, limits: Limits) -> ModuleValue:
+        load = self._loaders.get(version)
+        if load is None:
+            raise ValueError(f"Can't handle version {version} of module type '{self.name}'")
+        try:
+            return self.wrap(load(data), limits)
+        except Exception as error:  # clients can send anything, and parsers raise many things
+            raise ValueError(f"Invalid value of module type '{self.name}': {error!r}") from None
+
+    def _copy_value(self, value: ModuleValue) -> ModuleValue:
+        copy = self._copy
+        content = self.load(self.save(value)) if copy is None else copy(value.content)
+        return self.wrap(content, value.limits)
+
+    def _list_requests(self, key: bytes, value: ModuleValue) -> Iterable[list[bytes]]:
+        if self._rewrite is None:
+            return [self.make_restore(key, value, None)]
+        return self._rewrite(key, value.content)
+
+    def _mix(self, digest: int, value: ModuleValue) -> int:
+        return mix(digest, self.save(value))

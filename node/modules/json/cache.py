@@ -1,0 +1,90 @@
+"""Keeps the trees of large documents that are in use, so that a small access takes little time.
+
+A document becomes hot at its second use within MAX_IDLE_SECONDS, so one pass over all keys costs no
+memory. It becomes cold after that long without a use, or when others need its place.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterator
+from typing import Final
+from weakref import ref
+
+from sentrio.node.module_api import Context, Server
+from sentrio.node.modules.json.document import Document, LargeDocument, to_tree
+from sentrio.node.modules.json.tree import Json, measure_memory
+
+MAX_IDLE_SECONDS: Final = 10.0
+SWEEP_INTERVAL_SECONDS: Final = 1.0
+MAX_CACHE_BYTES: Final = 64 * 1024 * 1024
+MIN_CACHED_TREES: Final = 16  # whatever their size, since the largest cost the most to parse again
+PARSE_NS_PER_BYTE: Final = 20
+
+
+def load_tree(ctx: Context, document: Document) -> Json:
+    """Return a document's tree, and note the use. A slow read of a cold one is offloaded."""
+    if isinstance(document, LargeDocument):
+        ctx.server.state(TreeCache).touch(document)
+        if not document.is_hot:
+            ctx.offload(document.size * PARSE_NS_PER_BYTE)
+    return to_tree(document)
+
+
+class TreeCache:
+    """The hot documents of one server."""
+
+    def __init__(self, server: Server) -> None:
+        self._server = server
+        # The bytes of each tree, least recently used first. The references are weak, so a document
+        # leaves when its key does, by whatever means.
+        self._sizes: OrderedDict[ref[LargeDocument], int] = OrderedDict()
+        self._memory = 0
+        server.every(SWEEP_INTERVAL_SECONDS, self._start_sweep)
+
+    def touch(self, document: LargeDocument) -> None:
+        """Note a use of a document, which may make it hot and others cold."""
+        if document.is_hot:
+            self._sizes.move_to_end(ref(document))
+        elif not self._is_idle(document):
+            document.tree, document.is_hot = to_tree(document), True
+            self._sizes[ref(document, self._remove)] = 0
+            self.resize(document, measure_memory(document.tree))
+        document.used_at = self._server.monotonic()
+        while self._memory > MAX_CACHE_BYTES and len(self._sizes) > MIN_CACHED_TREES:
+            self._evict_oldest()
+
+    def resize(self, document: LargeDocument, growth: int) -> None:
+        """Account for a hot document's tree that has grown by this many bytes."""
+        self._sizes[ref(document)] += growth
+        self._account(growth)
+
+    def _account(self, growth: int) -> None:
+        self._memory += growth
+        self._server.set_memory(self._memory)
+
+    def _remove(self, reference: ref[LargeDocument]) -> None:
+        self._account(-self._sizes.pop(reference))
+
+    def _is_idle(self, document: LargeDocument) -> bool:
+        used_at = document.used_at
+        return used_at is None or self._server.monotonic() - used_at > MAX_IDLE_SECONDS
+
+    def _get_oldest(self) -> LargeDocument:
+        document = next(iter(self._sizes))()
+        assert document is not None
+        return document
+
+    def _evict_oldest(self) -> None:
+        document = self._get_oldest()
+        document.drop_tree()
+        self._remove(ref(document))
+
+    def _start_sweep(self, ctx: Context) -> None:
+        if self._sizes:
+            self._server.spawn(self._sweep())
+
+    def _sweep(self) -> Iterator[None]:
+        while self._sizes and self._is_idle(self._get_oldest()):
+            self._evict_oldest()
+            yield

@@ -1,0 +1,74 @@
+"""What a key stores: canonical text, which takes a fraction of the memory of a tree.
+
+A small document is plain `bytes`, and is parsed whenever a path leads into it. A large one can also
+have a tree, for as long as the :mod:`.cache` considers it hot.
+"""
+
+from __future__ import annotations
+
+from typing import Final, TypeAlias
+
+from sentrio.node.modules.json.cbor import decode_cbor
+from sentrio.node.modules.json.text import canonicalize, deserialize, pack, serialize
+from sentrio.node.modules.json.tree import Json, apply_limits
+
+MIN_LARGE_BYTES: Final = 1024
+
+
+class LargeDocument:
+    """A document that has its text, its tree, or both.
+
+    text      None if the tree has been changed since it was parsed
+    tree      valid only if ``is_hot``
+    size      the length of the text, even while there is none
+    used_at   when a path last led into it, in monotonic seconds
+    """
+
+    __slots__ = ("text", "tree", "is_hot", "size", "used_at", "__weakref__")
+
+    def __init__(self, text: bytes) -> None:
+        self.text: bytes | None = text
+        self.tree: Json = None
+        self.is_hot = False
+        self.size = len(text)
+        self.used_at: float | None = None
+
+    def __len__(self) -> int:
+        return self.size
+
+    def drop_tree(self) -> None:
+        """Keep only the text."""
+        self.text = self.text or pack(self.tree)
+        self.tree, self.is_hot = None, False
+
+
+Document: TypeAlias = bytes | LargeDocument
+
+
+def make_document(text: bytes) -> Document:
+    """Return the document for canonical text."""
+    return text if len(text) < MIN_LARGE_BYTES else LargeDocument(text)
+
+
+def from_text(text: bytes) -> Document:
+    """Return the document for any text. Raises ReplyError."""
+    return make_document(canonicalize(text))
+
+
+def from_cbor(data: bytes) -> Document:
+    """Return the document that Redis 8.8 has saved. Raises an exception for invalid data."""
+    return make_document(pack(apply_limits(decode_cbor(data))))
+
+
+def to_text(document: Document) -> bytes:
+    """Return the canonical text."""
+    if isinstance(document, bytes):
+        return document
+    return document.text or serialize(document.tree)
+
+
+def to_tree(document: Document) -> Json:
+    """Return the tree, which the caller must not change. This does not make a document hot."""
+    if isinstance(document, bytes):
+        return deserialize(document)
+    return document.tree if document.is_hot else deserialize(to_text(document))

@@ -1,0 +1,108 @@
+"""The parts of a path. Each leads from one value to any number of others."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+
+from sentrio.node.modules.json.path.evaluation import Evaluation, Match
+
+
+class Selector(ABC):
+    """A part of a path.
+
+    is_static     it names one child
+    may_overlap   it can select a value twice, or both a value and a part of it
+    """
+
+    def __init__(self, is_static: bool = False, may_overlap: bool = False) -> None:
+        self.is_static = is_static
+        self.may_overlap = may_overlap
+
+    @abstractmethod
+    def select(self, match: Match, evaluation: Evaluation) -> list[Match]:
+        """Return the selected values. The caller charges one step for each."""
+
+
+def follow(selectors: list[Selector], start: Match, evaluation: Evaluation) -> list[Match]:
+    """Apply each selector to the results of the one before. Raises ReplyError at the limit."""
+    matches = [start]
+    for selector in selectors:
+        found: list[Match] = []
+        for match in matches:
+            selected = selector.select(match, evaluation)
+            evaluation.charge(len(selected) or 1)
+            found.extend(selected)
+        if not found:
+            return found
+        matches = found
+    return matches
+
+
+class Names(Selector):
+    """``.a`` or ``["a","b"]``."""
+
+    def __init__(self, names: list[str]) -> None:
+        super().__init__(len(names) == 1, len(set(names)) < len(names))
+        self.names = names
+
+    def select(self, match: Match, evaluation: Evaluation) -> list[Match]:
+        value = match.value
+        if not isinstance(value, dict):
+            return []
+        evaluation.charge(len(self.names) - 1)
+        return [Match(value[name], match, name) for name in self.names if name in value]
+
+
+class Indexes(Selector):
+    """``[0,-1]``. As in RedisJSON, an index before the start stands for the first element."""
+
+    def __init__(self, indexes: list[int]) -> None:
+        super().__init__(len(indexes) == 1, len(indexes) > 1)
+        self._indexes = indexes
+
+    def select(self, match: Match, evaluation: Evaluation) -> list[Match]:
+        value = match.value
+        if not isinstance(value, list):
+            return []
+        evaluation.charge(len(self._indexes) - 1)
+        indexes = [at if at >= 0 else max(at + len(value), 0) for at in self._indexes]
+        return [Match(value[at], match, at) for at in indexes if at < len(value)]
+
+
+class Slice(Selector):
+    """``[start:stop:step]``."""
+
+    def __init__(self, bounds: slice) -> None:
+        super().__init__()
+        self._bounds = bounds
+
+    def select(self, match: Match, evaluation: Evaluation) -> list[Match]:
+        value = match.value
+        if not isinstance(value, list):
+            return []
+        return [Match(value[at], match, at) for at in range(len(value))[self._bounds]]
+
+
+class Wildcard(Selector):
+    """``.*`` or ``[*]``."""
+
+    def select(self, match: Match, evaluation: Evaluation) -> list[Match]:
+        return match.list_children()
+
+
+class Descent(Selector):
+    """``..``: a value and all that is in it, in the order of the text."""
+
+    def __init__(self) -> None:
+        super().__init__(may_overlap=True)
+
+    def select(self, match: Match, evaluation: Evaluation) -> list[Match]:
+        found = []
+        stack = [match]
+        while stack:
+            current = stack.pop()
+            found.append(current)
+            children = current.list_children()
+            children.reverse()
+            stack.extend(children)
+        return found

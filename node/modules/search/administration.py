@@ -1,0 +1,132 @@
+"""The commands that change definitions. They check the change, and write it to the metadata."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec import msgpack
+
+from sentrio.node.module_api import OK, Arguments, Context, Reply, ReplyError
+from sentrio.node.modules.search import declaration
+from sentrio.node.modules.search.budget import Budget
+from sentrio.node.modules.search.catalog import (
+    NO_PERMISSION,
+    Catalog,
+    decode_statements,
+    find_index,
+    find_indexer,
+)
+from sentrio.node.modules.search.declaration import ALIAS_PREFIX, INDEX_PREFIX
+from sentrio.node.modules.search.errors import refuse
+from sentrio.node.modules.search.query.matching import find_visible
+from sentrio.node.modules.search.schema import parse_schema
+
+DELETE_BATCH_KEYS: Final = 128
+_UNFINISHED: Final = b"unfinished"
+_OPTIONS: Final = {
+    b"TIMEOUT": declaration.TIMEOUT,
+    b"DEFAULT_DIALECT": declaration.DEFAULT_DIALECT,
+    b"MAXSEARCHRESULTS": declaration.MAX_RESULTS,
+}
+
+
+async def create(ctx: Context, name: bytes, words: list[bytes]) -> Reply:
+    """Execute FT.CREATE."""
+    if ctx.db != 0:
+        raise ReplyError("Cannot create index on db != 0")
+    if INDEX_PREFIX + name in ctx.server.metadata or ALIAS_PREFIX + name in ctx.server.metadata:
+        raise ReplyError("Index already exists")
+    return await _define(ctx, name, [words])
+
+
+async def alter(ctx: Context, name: bytes, args: Arguments) -> Reply:
+    """Execute FT.ALTER."""
+    indexer = find_indexer(ctx, name)
+    if args.accept(b"skipinitialscan"):
+        raise refuse(b"FT.ALTER SKIPINITIALSCAN")
+    args.expect(b"schema", b"ALTER must be followed by SCHEMA")
+    args.expect(b"add", b"Unknown action passed to ALTER SCHEMA")
+    statements = [*decode_statements(indexer.definition), args.take_rest()]
+    return await _define(ctx, indexer.index.name, statements)
+
+
+async def _define(ctx: Context, name: bytes, statements: list[list[bytes]]) -> Reply:
+    if not all(map(ctx.may_read, parse_schema(statements).prefixes)):
+        raise ReplyError(NO_PERMISSION)
+    await ctx.update_metadata({INDEX_PREFIX + name: msgpack.encode(statements)})
+    return OK
+
+
+async def drop(ctx: Context, name: bytes, option: bytes) -> Reply:
+    """Execute FT.DROPINDEX. The index goes last, so that a client can repeat it after a failure."""
+    name = find_index(ctx, name).name
+    if option.lower() == b"dd":
+        if ctx.db != 0:
+            raise ReplyError("ERR The documents of an index are in database 0: select it")
+        while _UNFINISHED in await ctx.gather(declaration.delete_documents, name):
+            await ctx.checkpoint()
+    elif option:  # older clients send an empty string
+        raise ReplyError("Unknown argument")
+    entries = ctx.server.metadata.items()
+    aliases = [
+        entry for entry, value in entries if entry.startswith(ALIAS_PREFIX) and value == name
+    ]
+    await ctx.update_metadata(dict.fromkeys([INDEX_PREFIX + name, *aliases]))
+    return OK
+
+
+def delete_documents(ctx: Context, name: bytes) -> bytes:
+    """Delete a batch of an index's keys on this shard, and say whether any remain."""
+    indexer = find_indexer(ctx, name)
+    indexer.advance(keeps_pace=True)
+    ctx.server.state(Catalog).follow_up(indexer)
+    if not indexer.is_current():
+        return _UNFINISHED
+    index = indexer.index
+    batch = find_visible(ctx, index, Budget(ctx, 0))[:DELETE_BATCH_KEYS]
+    for key in [index.keys[doc] for doc in batch]:
+        ctx.delete(key, b"del")
+    return _UNFINISHED if len(batch) == DELETE_BATCH_KEYS else b""
+
+
+async def set_alias(ctx: Context, alias: bytes, name: bytes, may_exist: bool) -> Reply:
+    """Execute FT.ALIASADD or FT.ALIASUPDATE."""
+    metadata = ctx.server.metadata
+    if INDEX_PREFIX + name not in metadata:
+        raise ReplyError("Unknown index name (or name is an alias itself)")
+    if INDEX_PREFIX + alias in metadata:
+        raise ReplyError("Alias conflicts with an existing index name")
+    if ALIAS_PREFIX + alias in metadata:
+        if not may_exist:
+            raise ReplyError("Alias already exists")
+        find_index(ctx, alias)  # checks the user's rights
+    await ctx.update_metadata({ALIAS_PREFIX + alias: find_index(ctx, name).name})
+    return OK
+
+
+async def delete_alias(ctx: Context, alias: bytes) -> Reply:
+    """Execute FT.ALIASDEL."""
+    if ALIAS_PREFIX + alias not in ctx.server.metadata:
+        raise ReplyError("Alias does not exist")
+    find_index(ctx, alias)  # checks the user's rights
+    await ctx.update_metadata({ALIAS_PREFIX + alias: None})
+    return OK
+
+
+def get_options(ctx: Context, option: bytes) -> Reply:
+    """Execute FT.CONFIG GET."""
+    values = {
+        name: b"%d" % ctx.server.get(setting)
+        for name, setting in _OPTIONS.items()
+        if option.upper() in (name, b"*")
+    }
+    return values if ctx.protocol == 3 else list(values.items())
+
+
+def refuse_option(option: bytes, value: bytes) -> ReplyError:
+    """Return the error for FT.CONFIG SET, which would bypass the ACL rules for CONFIG."""
+    setting = _OPTIONS.get(option.upper())
+    if setting is None:
+        return refuse(option)
+    remedy = b"CONFIG SET %b %b" % (setting.name.encode(), value)
+    return ReplyError(b"ERR FT.CONFIG SET is not supported: use %b" % remedy)

@@ -1,0 +1,179 @@
+"""The steps of a plan. Each turns a stream of rows into another, and serves one execution."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field, replace
+from itertools import product
+from math import nan, prod
+from typing import Final, TypeAlias
+
+from sentrio.node.module_api import ReplyError
+from sentrio.node.modules.search.aggregation.ordering import SortKeys, rank, sort_items
+from sentrio.node.modules.search.aggregation.reducers import MakeReducer, Reducer, list_elements
+from sentrio.node.modules.search.aggregation.rows import Row, Stream
+from sentrio.node.modules.search.expressions import Expression, is_true
+from sentrio.node.modules.search.expressions.values import Value
+
+DEFAULT_LIMIT: Final = 10
+MAX_GROUPS: Final = 1_000_000
+# A shard sends its groups after this many rows, so that no state takes long to merge.
+MAX_PARTIAL_ROWS: Final = 8192
+
+
+@dataclass(slots=True)
+class Apply:
+    """APPLY."""
+
+    expression: Expression
+    name: bytes
+
+    def run(self, stream: Stream) -> Stream:
+        for row in stream:
+            if row is not None:
+                row[self.name] = self.expression.evaluate(row)
+            yield row
+
+
+@dataclass(slots=True)
+class Filter:
+    """FILTER."""
+
+    expression: Expression
+
+    def run(self, stream: Stream) -> Stream:
+        for row in stream:
+            yield row if row is not None and is_true(self.expression.evaluate(row)) else None
+
+
+@dataclass(slots=True)
+class Arrange:
+    """SORTBY and LIMIT. ``total`` counts the rows that arrive."""
+
+    keys: SortKeys = field(default_factory=list)
+    offset: int = 0
+    count: int = DEFAULT_LIMIT
+    total: int = 0
+
+    @property
+    def end(self) -> int:
+        return self.offset + self.count
+
+    def split(self) -> tuple[Step, Step]:
+        """Return the part for each shard, and the part that merges their rows."""
+        return Arrange(self.keys, 0, self.end), self
+
+    def run(self, stream: Stream) -> Stream:
+        stream = self._count(stream)
+        position = 0
+        for row in sort_items(stream, self._rank, self.end) if self.keys else stream:
+            yield row if self.offset <= position < self.end else None
+            position += row is not None
+
+    def _rank(self, row: Row) -> object:
+        return tuple([rank(row.get(name), is_descending) for name, is_descending in self.keys])
+
+    def _count(self, stream: Stream) -> Stream:
+        for row in stream:
+            self.total += row is not None
+            yield row
+
+
+_Groups: TypeAlias = dict[tuple[Value, ...], list[Reducer]]
+
+
+@dataclass(slots=True)
+class Group:
+    """GROUPBY. Between the shards and the merge, rows hold the states of the reducers."""
+
+    names: list[bytes]
+    reducers: dict[bytes, MakeReducer]
+    reads_states: bool = False
+    writes_states: bool = False
+
+    def split(self) -> tuple[Step, Step]:
+        """Return the part for each shard, and the part that merges their rows."""
+        return replace(self, writes_states=True), replace(self, reads_states=True)
+
+    def run(self, stream: Stream) -> Stream:
+        groups: _Groups = {}
+        for position, row in enumerate(stream, 1):
+            if row is None:
+                yield None
+            else:
+                for key in self._list_keys(row):
+                    self._reduce(self._find_group(groups, key), row)
+                    yield None
+            if self.writes_states and position % MAX_PARTIAL_ROWS == 0:
+                yield from self._drain(groups)
+        yield from self._drain(groups)
+
+    def _list_keys(self, row: Row) -> Iterable[tuple[Value, ...]]:
+        """Return the groups of a row: one for each combination of the elements of its arrays."""
+        # A dict finds NaN only by its identity.
+        key = tuple([value if value == value else nan for value in map(row.get, self.names)])
+        if tuple not in map(type, key):
+            return [key]
+        choices = [list_elements(value) or (None,) for value in key]
+        _check_group_count(prod(map(len, choices)))
+        return product(*choices)
+
+    def _find_group(self, groups: _Groups, key: tuple[Value, ...]) -> list[Reducer]:
+        group = groups.get(key)
+        if group is None:
+            group = groups[key] = [make() for make in self.reducers.values()]
+            _check_group_count(len(groups))
+        return group
+
+    def _reduce(self, group: list[Reducer], row: Row) -> None:
+        if self.reads_states:
+            for name, reducer in zip(self.reducers, group, strict=True):
+                reducer.merge(row[name])
+        else:
+            for reducer in group:
+                reducer.add(row)
+
+    def _drain(self, groups: _Groups) -> Iterator[Row]:
+        names = [*self.names, *self.reducers]
+        for key in list(groups):
+            group = groups.pop(key)
+            values = [each.export() if self.writes_states else each.finish() for each in group]
+            yield dict(zip(names, (*key, *values), strict=True))
+
+
+def _check_group_count(count: int) -> None:
+    if count > MAX_GROUPS:
+        raise ReplyError(f"GROUPBY exceeds the maximum of {MAX_GROUPS} groups")
+
+
+Step: TypeAlias = Apply | Filter | Arrange | Group
+
+
+def run_steps(steps: list[Step], stream: Stream) -> Stream:
+    """Pass a stream through each step in turn."""
+    for step in steps:
+        stream = step.run(stream)
+    return stream
+
+
+def split_steps(steps: list[Step]) -> tuple[list[Step], list[Step]]:
+    """Return the steps for each shard, and those for the rows of all shards."""
+    for at, step in enumerate(steps):
+        if isinstance(step, (Arrange, Group)):
+            partial, final = step.split()
+            return [*steps[:at], partial], [final, *steps[at + 1 :]]
+    return steps, []
+
+
+def find_arrangement(steps: list[Step]) -> Arrange | None:
+    """Return the SORTBY or LIMIT that no GROUPBY follows, if there is one."""
+    for step in reversed(steps):
+        if isinstance(step, (Arrange, Group)):
+            return step if isinstance(step, Arrange) else None
+    return None
+
+
+def count_total(steps: list[Step], returned: int) -> int:
+    """Return the number of rows before the final LIMIT, after the steps have run."""
+    arrangement = find_arrangement(steps)
+    return returned if arrangement is None else arrangement.total

@@ -1,0 +1,44 @@
+"""Keeps a query from stalling other clients, and from running past its timeout."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+from sentrio.node.module_api import Context, ReplyError
+
+TIMED_OUT: Final = b"Timeout limit was reached"
+CHECK_INTERVAL_NS: Final = 1_000_000
+MAX_INLINE_NS: Final = 5_000_000
+
+
+class TooSlow(Exception):
+    """A query that began inline must start again in a shard function, which can be offloaded."""
+
+
+class Budget:
+    """The estimated time that one query has spent on one shard. A timeout of 0 is none."""
+
+    def __init__(self, ctx: Context, timeout_ms: int, is_inline: bool = False) -> None:
+        self._ctx = ctx
+        self._is_inline = is_inline
+        self._deadline = ctx.server.monotonic() + timeout_ms / 1000 if timeout_ms else inf
+        self._spent_ns = 0
+        self._next_check_ns = CHECK_INTERVAL_NS
+
+    def charge(self, cost_ns: int) -> None:
+        """Announce work. This may move the query to a child, or raise TooSlow or ReplyError."""
+        self._spent_ns += cost_ns
+        if self._spent_ns < self._next_check_ns:
+            return
+        self._next_check_ns = self._spent_ns + CHECK_INTERVAL_NS
+        if not self._is_inline:
+            self._ctx.offload(self._spent_ns)
+        elif self._spent_ns > MAX_INLINE_NS:
+            raise TooSlow
+        self.check_timeout()
+
+    def check_timeout(self) -> None:
+        """Raise ReplyError if the time is up. Long work that has been announced calls this."""
+        if self._ctx.server.monotonic() > self._deadline:
+            raise ReplyError(TIMED_OUT)

@@ -1,0 +1,174 @@
+"""The indexes of a server, which follow the definitions in the module's metadata.
+
+``index:NAME`` holds the statements of :func:`parse_schema` in MessagePack, and ``alias:NAME`` the
+name of an index.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec import DecodeError, msgpack
+
+from sentrio.node.module_api import Context, Handle, Observer, ReplyError, Server
+from sentrio.node.modules.search.budget import TIMED_OUT
+from sentrio.node.modules.search.declaration import ALIAS_PREFIX, BUILD_TIMEOUT, INDEX_PREFIX
+from sentrio.node.modules.search.index import Index
+from sentrio.node.modules.search.indexer import Indexer
+from sentrio.node.modules.search.schema import parse_schema
+
+# With more pending keys, indexing keeps pace with the writes, and so slows them down.
+MAX_BACKLOG_KEYS: Final = 1000
+NO_PERMISSION: Final = "NOPERM User does not have the required permissions to query the index"
+
+
+def decode_statements(definition: bytes) -> list[list[bytes]]:
+    """Return the statements in an entry of the metadata."""
+    return msgpack.decode(definition, type=list[list[bytes]])
+
+
+class Catalog(Observer):
+    """Tells the indexers about changes, and runs them in the background."""
+
+    def __init__(self, server: Server) -> None:
+        self.indexers: dict[bytes, Indexer] = {}
+        self._sizes: dict[bytes, int] = {}
+        self._cursor_memory = 0
+        self._server = server
+        self._observation: Handle | None = None
+        self._is_working = False
+
+    def apply_definitions(self) -> None:
+        """Create, rebuild and drop indexes, so that they are those of the metadata."""
+        previous, self.indexers = self.indexers, {}
+        for entry, definition in sorted(self._server.metadata.items()):
+            if entry.startswith(INDEX_PREFIX):
+                name = entry.removeprefix(INDEX_PREFIX)
+                if name in previous and previous[name].definition == definition:
+                    self.indexers[name] = previous[name]
+                else:
+                    self._create(name, definition)
+        if self.indexers and self._observation is None:
+            self._observation = self._server.observe(self)
+        elif not self.indexers and self._observation is not None:
+            self._observation.cancel()
+            self._observation = None
+        self._follow_up_all()
+
+    def _create(self, name: bytes, definition: bytes) -> None:
+        try:
+            schema = parse_schema(decode_statements(definition) or [[]])
+        except (DecodeError, ReplyError) as error:
+            self._server.log(f"Ignoring the index {name!r}, whose definition is invalid: {error}")
+            return
+        indexer = self.indexers[name] = Indexer(self._server, name, definition, schema)
+        if b"SKIPINITIALSCAN" in schema.flags:
+            indexer.is_scanning = False
+
+    def key_changed(self, db: int, key: bytes) -> None:
+        if db or self._server.is_loading:
+            return
+        for indexer in self.indexers.values():
+            if key.startswith(indexer.index.schema.prefixes):
+                if indexer.is_deleted(key):
+                    # Eviction must see the memory that it frees, or it would evict too many keys.
+                    indexer.remove(key)
+                    self.follow_up(indexer)
+                indexer.note_change(key)
+                self._start_working()
+
+    def database_replaced(self, db: int) -> None:
+        if db == 0:
+            for name, old in self.indexers.items():
+                self.indexers[name] = Indexer(self._server, name, old.definition, old.index.schema)
+            self._follow_up_all()
+
+    def follow_up(self, indexer: Indexer) -> None:
+        """Report the memory of an index that has changed, and resume the background work."""
+        self._sizes[indexer.index.name] = indexer.memory
+        self._server.set_memory(self.memory + self._cursor_memory)
+        self._start_working()
+
+    def _follow_up_all(self) -> None:
+        self._sizes = {name: indexer.memory for name, indexer in self.indexers.items()}
+        self._server.set_memory(self.memory + self._cursor_memory)
+        self._start_working()
+
+    def set_cursor_memory(self, memory: int) -> None:
+        """Report the bytes that open cursors hold, together with those of the indexes."""
+        self._cursor_memory = memory
+        self._server.set_memory(self.memory + memory)
+
+    @property
+    def memory(self) -> int:
+        return sum(self._sizes.values())
+
+    def _start_working(self) -> None:
+        if not self._is_working:
+            self._is_working = True
+            self._server.spawn(self._work())
+
+    def _work(self) -> Iterator[None]:
+        try:
+            while names := [name for name, each in self.indexers.items() if each.has_work()]:
+                for name in names:
+                    if (indexer := self.indexers.get(name)) is not None:
+                        indexer.advance(len(indexer.pending) > MAX_BACKLOG_KEYS)
+                        indexer.improve_vectors()
+                        self.follow_up(indexer)
+                        yield
+        finally:
+            self._is_working = False
+
+
+def find_indexer(ctx: Context, name: bytes) -> Indexer:
+    """Look up a name or an alias. Raises ReplyError, also if the user may not read all its keys."""
+    server = ctx.server
+    indexers = server.state(Catalog).indexers
+    indexer = indexers.get(name) or indexers.get(server.metadata.get(ALIAS_PREFIX + name, name))
+    if indexer is None:
+        # Redis has used both wordings, and clients look for either.
+        raise ReplyError(b"Unknown index name %b: no such index" % name)
+    if not all(map(ctx.may_read, indexer.index.schema.prefixes)):
+        raise ReplyError(NO_PERMISSION)
+    return indexer
+
+
+def find_index(ctx: Context, name: bytes) -> Index:
+    """Return an index for its schema. Its content may be out of date."""
+    return find_indexer(ctx, name).index
+
+
+async def open_index(ctx: Context, name: bytes) -> Index:
+    """Return an index that agrees with the data until the caller's next ``await``.
+
+    Raises ReplyError if its scan of the existing keys outlasts `search-build-timeout`.
+    """
+    indexer = find_indexer(ctx, name)
+    indexer.uses += 1
+    if not indexer.is_current():
+        indexer = await catch_up(ctx, name, ctx.server.get(BUILD_TIMEOUT))
+        if indexer.is_scanning:
+            raise ReplyError(
+                b"%b: the index %b is still being built (%d%%). Try again when FT.INFO shows "
+                b"`indexing` as 0" % (TIMED_OUT, name, 100 * indexer.progress)
+            )
+    return indexer.index
+
+
+async def catch_up(ctx: Context, name: bytes, timeout_ms: int) -> Indexer:
+    """Return an indexer once it is current, or is still scanning after a timeout (0 is none)."""
+    server = ctx.server
+    deadline = server.monotonic() + timeout_ms / 1000
+    keeps_pace = False
+    # The index may be dropped or replaced during each pause.
+    while not (indexer := find_indexer(ctx, name)).is_current():
+        indexer.advance(keeps_pace)
+        server.state(Catalog).follow_up(indexer)
+        is_late = timeout_ms and indexer.is_scanning and server.monotonic() > deadline
+        if is_late or indexer.is_current():
+            break
+        keeps_pace = True
+        await ctx.checkpoint()
+    return indexer

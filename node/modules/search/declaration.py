@@ -1,0 +1,303 @@
+"""The commands and directives of search. Every server imports this file, and nothing else here."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from sentrio.node.module_api import (
+    Arguments,
+    Context,
+    Module,
+    Reply,
+    ReplyError,
+    Server,
+    lazy_import,
+)
+
+if TYPE_CHECKING:
+    from sentrio.node.modules.search import administration, catalog, inspection
+    from sentrio.node.modules.search.aggregation import command as aggregation
+    from sentrio.node.modules.search.aggregation import cursors, hybrid
+    from sentrio.node.modules.search.query import statistics
+    from sentrio.node.modules.search.searching import command as searching
+else:
+    administration = lazy_import(f"{__package__}.administration", extra="search")
+    aggregation = lazy_import(f"{__package__}.aggregation.command", extra="search")
+    catalog = lazy_import(f"{__package__}.catalog", extra="search")
+    cursors = lazy_import(f"{__package__}.aggregation.cursors", extra="search")
+    hybrid = lazy_import(f"{__package__}.aggregation.hybrid", extra="search")
+    inspection = lazy_import(f"{__package__}.inspection", extra="search")
+    searching = lazy_import(f"{__package__}.searching.command", extra="search")
+    statistics = lazy_import(f"{__package__}.query.statistics", extra="search")
+
+module = Module("search", version=80800)
+
+# The entries of the metadata.
+INDEX_PREFIX: Final = b"index:"
+ALIAS_PREFIX: Final = b"alias:"
+
+TIMEOUT: Final = module.directive(
+    "search-timeout", 500, "Milliseconds after which a query fails. 0: no limit.", minimum=0
+)
+BUILD_TIMEOUT: Final = module.directive(
+    "search-build-timeout",
+    5000,
+    "Milliseconds that a query waits for an index that is being built. 0: no limit.",
+    minimum=0,
+)
+DEFAULT_DIALECT: Final = module.directive(
+    "search-default-dialect", 1, "The dialect of queries that state none.", minimum=1, maximum=2
+)
+MAX_RESULTS: Final = module.directive(
+    "search-max-search-results", 1_000_000, "The highest LIMIT of FT.SEARCH.", minimum=0
+)
+
+
+class _Usage:
+    """Whether a server has had an index. Until then, it does not import the implementation."""
+
+    def __init__(self, _server: Server) -> None:
+        self.has_catalog = False
+
+
+def _list_names(server: Server) -> list[bytes]:
+    entries = sorted(server.metadata)
+    return [each.removeprefix(INDEX_PREFIX) for each in entries if each.startswith(INDEX_PREFIX)]
+
+
+@module.on_metadata
+def apply_definitions(server: Server) -> None:
+    usage = server.state(_Usage)
+    if server.metadata or usage.has_catalog:
+        try:
+            server.state(catalog.Catalog).apply_definitions()
+            usage.has_catalog = True
+        except ReplyError as error:
+            server.log(f"The indexes are kept, but cannot be built: {error.text.decode()}")
+
+
+@module.info("indexes")
+def report_indexes(server: Server) -> dict[str, object]:
+    memory = server.state(catalog.Catalog).memory if server.state(_Usage).has_catalog else 0
+    return {"number_of_indexes": len(_list_names(server)), "used_memory_indexes": memory}
+
+
+# Definitions.
+
+
+@module.command(
+    "ft.create",
+    write=True,
+    arity=-5,
+    complexity="O(K) for K fields. Existing keys are indexed in the background",
+    syntax="index:string [ON <HASH | JSON>] [PREFIX count prefix [prefix ...]] [FILTER filter] "
+    "[LANGUAGE language] [LANGUAGE_FIELD language-field] [SCORE score] [SCORE_FIELD score-field] "
+    "[PAYLOAD_FIELD payload-field] [MAXTEXTFIELDS] [NOHL] [STOPWORDS count [word [word ...]]] "
+    "[SKIPINITIALSCAN] SCHEMA definition [definition ...]",
+)
+async def create(ctx: Context, index: bytes, args: Arguments) -> Reply:
+    """Creates an index of hashes or JSON documents."""
+    return await administration.create(ctx, index, args.take_rest())
+
+
+@module.command(
+    "ft.alter",
+    complexity="O(K) for K fields. The index is rebuilt in the background",
+    write=True,
+    arity=-5,
+    syntax="index:string SCHEMA ADD definition [definition ...]",
+)
+async def alter(ctx: Context, index: bytes, args: Arguments) -> Reply:
+    """Adds fields to an index."""
+    return await administration.alter(ctx, index, args)
+
+
+@module.command(
+    "ft.dropindex",
+    complexity="O(N) for N documents",
+    write=True,
+    allow_oom=True,
+    since="2.0.0",
+    syntax="index:string [DD]",
+)
+async def drop_index(ctx: Context, index: bytes, option: bytes = b"") -> Reply:
+    """Deletes an index, and optionally its documents."""
+    return await administration.drop(ctx, index, option)
+
+
+@module.shard_function(write=True)
+def delete_documents(ctx: Context, request: bytes) -> bytes:
+    return administration.delete_documents(ctx, request)
+
+
+@module.command("ft.aliasadd", write=True, complexity="O(1)")
+async def add_alias(ctx: Context, alias: bytes, index: bytes) -> Reply:
+    """Adds an alias to an index."""
+    return await administration.set_alias(ctx, alias, index, may_exist=False)
+
+
+@module.command("ft.aliasupdate", write=True, complexity="O(1)")
+async def update_alias(ctx: Context, alias: bytes, index: bytes) -> Reply:
+    """Adds an alias to an index, or moves it there."""
+    return await administration.set_alias(ctx, alias, index, may_exist=True)
+
+
+@module.command("ft.aliasdel", write=True, allow_oom=True, complexity="O(1)")
+async def delete_alias(ctx: Context, alias: bytes) -> Reply:
+    """Deletes an alias."""
+    return await administration.delete_alias(ctx, alias)
+
+
+# Inspection.
+
+
+@module.command("ft._list", complexity="O(N) for N indexes", since="2.0.0")
+def list_indexes(ctx: Context) -> Reply:
+    """Returns the names of all indexes."""
+    return _list_names(ctx.server)
+
+
+@module.command("ft.info", complexity="O(1)")
+async def describe_index(ctx: Context, index: bytes) -> Reply:
+    """Returns the definition and the statistics of an index."""
+    return await inspection.describe_index(ctx, index)
+
+
+@module.shard_function()
+async def describe_shard(ctx: Context, request: bytes) -> bytes:
+    return await inspection.describe_shard(ctx, request)
+
+
+@module.command("ft.tagvals", complexity="O(N) for N tags")
+async def list_tags(ctx: Context, index: bytes, field: bytes) -> Reply:
+    """Returns the distinct values of a TAG field."""
+    return await inspection.list_tags(ctx, index, field)
+
+
+@module.shard_function()
+async def list_shard_tags(ctx: Context, request: bytes) -> bytes:
+    return await inspection.list_shard_tags(ctx, request)
+
+
+@module.command(
+    "ft.explain",
+    complexity="O(N) for N tokens",
+    syntax="index:string query [DIALECT dialect:integer]",
+)
+def explain(ctx: Context, index: bytes, query: bytes, args: Arguments) -> Reply:
+    """Returns how a query is parsed."""
+    return b"\n".join(inspection.explain_query(ctx, index, query, args))
+
+
+@module.command(
+    "ft.explaincli",
+    complexity="O(N) for N tokens",
+    syntax="index:string query [DIALECT dialect:integer]",
+)
+def explain_lines(ctx: Context, index: bytes, query: bytes, args: Arguments) -> Reply:
+    """Returns how a query is parsed, as an array of lines."""
+    return inspection.explain_query(ctx, index, query, args)
+
+
+@module.command("ft.config get", complexity="O(1)")
+def get_options(ctx: Context, option: bytes) -> Reply:
+    """Returns directives of search by their former names."""
+    return administration.get_options(ctx, option)
+
+
+@module.command("ft.config set", complexity="O(1)")
+def set_option(ctx: Context, option: bytes, value: bytes) -> Reply:
+    """Fails, and names the CONFIG SET that replaces it."""
+    raise administration.refuse_option(option, value)
+
+
+# Queries.
+
+
+@module.command(
+    "ft.search",
+    complexity="O(N) for N matching documents",
+    syntax="index:string query [NOCONTENT] [VERBATIM] [NOSTOPWORDS] [WITHSCORES] [WITHPAYLOADS] "
+    "[WITHSORTKEYS] [FILTER field min max] [GEOFILTER field longitude latitude radius unit] "
+    "[INKEYS count name [name ...]] [INFIELDS count field [field ...]] "
+    "[RETURN count identifier [identifier ...]] [SLOP slop:integer] [TIMEOUT milliseconds] "
+    "[INORDER] [LANGUAGE language] [SCORER scorer] [SORTBY field [ASC | DESC]] "
+    "[LIMIT offset count] [PARAMS count name value [name value ...]] [DIALECT dialect:integer]",
+)
+async def search(ctx: Context, index: bytes, query: bytes, args: Arguments) -> Reply:
+    """Returns the documents that match a query."""
+    return await searching.search(ctx, index, query, args)
+
+
+@module.shard_function()
+async def search_shard(ctx: Context, request: bytes) -> bytes:
+    return await searching.search_shard(ctx, request)
+
+
+@module.shard_function()
+async def measure_shard(ctx: Context, request: bytes) -> bytes:
+    return await statistics.measure_shard(ctx, request)
+
+
+# Aggregation.
+
+_STEPS_SYNTAX: Final = (
+    "[LOAD count field [field ...]] [GROUPBY count [property [property ...]] "
+    "[REDUCE function count [argument [argument ...]] [AS name]]] "
+    "[SORTBY count property [property ...] [MAX count]] [APPLY expression AS name] "
+    "[FILTER expression] [LIMIT offset count] [WITHCURSOR [COUNT count] [MAXIDLE milliseconds]] "
+    "[TIMEOUT milliseconds] [PARAMS count name value [name value ...]]"
+)
+
+
+@module.command(
+    "ft.aggregate",
+    since="1.1.0",
+    complexity="O(N) for N matching documents",
+    syntax=f"index:string query [VERBATIM] [SCORER scorer] [ADDSCORES] {_STEPS_SYNTAX} "
+    "[DIALECT dialect:integer]",
+)
+async def aggregate(ctx: Context, index: bytes, query: bytes, args: Arguments) -> Reply:
+    """Groups, transforms and sorts the documents that match a query."""
+    return await aggregation.aggregate(ctx, index, query, args)
+
+
+@module.shard_function()
+async def aggregate_shard(ctx: Context, request: bytes) -> bytes:
+    return await aggregation.aggregate_shard(ctx, request)
+
+
+@module.command("ft.cursor read", since="1.1.0", complexity="O(N) for N rows")
+async def read_cursor(ctx: Context, index: bytes, cursor_id: int, *, count: int = 0) -> Reply:
+    """Returns the next rows of a cursor."""
+    return await cursors.read(ctx, index, cursor_id, count)
+
+
+@module.command("ft.cursor del", since="1.1.0", complexity="O(N) for N unread rows")
+async def delete_cursor(ctx: Context, index: bytes, cursor_id: int) -> Reply:
+    """Deletes a cursor."""
+    return await cursors.delete(ctx, index, cursor_id)
+
+
+@module.shard_function()
+def advance_cursor(ctx: Context, request: bytes) -> bytes:
+    return cursors.advance_on_shard(ctx, request)
+
+
+@module.command(
+    "ft.hybrid",
+    since="8.4.0",
+    arity=-7,
+    complexity="That of the text search plus that of the vector search",
+    syntax="index:string SEARCH query [SCORER scorer] [YIELD_SCORE_AS name] VSIM field vector "
+    "[<KNN | RANGE> count option [option ...]] [FILTER filter] [YIELD_SCORE_AS name] "
+    f"[COMBINE <RRF | LINEAR> count [option [option ...]]] [NOSORT] {_STEPS_SYNTAX}",
+)
+async def search_hybrid(ctx: Context, index: bytes, args: Arguments) -> Reply:
+    """Combines the rankings of a text search and a vector search."""
+    return await hybrid.search(ctx, index, args)
+
+
+@module.shard_function()
+async def rank_shard(ctx: Context, request: bytes) -> bytes:
+    return await hybrid.rank_shard(ctx, request)

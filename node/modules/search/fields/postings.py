@@ -1,0 +1,107 @@
+"""Inverted indexes: the documents in which each term occurs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+import numpy as np
+from pyroaring import BitMap
+
+from sentrio.node.modules.search.fields.columns import Floats, Ids, to_ids
+
+TERM_BYTES: Final = 80  # an entry of a dict, and the header of its key
+BITMAP_BYTES: Final = 200
+RECORD_BYTES: Final = 3
+
+
+class Postings:
+    """A set of documents for each term.
+
+    terms     most terms occur only once, and have that document's ID instead of a bitmap
+    records   the number of pairs of a term and a document
+    """
+
+    def __init__(self) -> None:
+        self.terms: dict[bytes, int | BitMap] = {}
+        self.records = 0
+        self._term_bytes = 0
+
+    def add(self, term: bytes, doc: int) -> None:
+        """Add a pair, which must be new."""
+        self.records += 1
+        docs = self.terms.get(term)
+        if docs is None:
+            self.terms[term] = doc
+            self._term_bytes += TERM_BYTES + len(term)
+        elif isinstance(docs, int):
+            self.terms[term] = BitMap((docs, doc))
+            self._term_bytes += BITMAP_BYTES
+        else:
+            docs.add(doc)
+
+    def remove(self, term: bytes, doc: int) -> None:
+        """Remove a pair, which must exist."""
+        self.records -= 1
+        docs = self.terms[term]
+        if isinstance(docs, int):
+            del self.terms[term]
+            self._term_bytes -= TERM_BYTES + len(term)
+            return
+        docs.remove(doc)
+        if len(docs) == 1:
+            self.terms[term] = docs.min()
+            self._term_bytes -= BITMAP_BYTES
+
+    def find(self, term: bytes) -> BitMap:
+        """Return a term's documents, which the caller must not change."""
+        docs = self.terms.get(term)
+        if docs is None:
+            return BitMap()
+        return BitMap((docs,)) if isinstance(docs, int) else docs
+
+    @property
+    def memory(self) -> int:
+        return self._term_bytes + RECORD_BYTES * self.records
+
+
+class CountingPostings(Postings):
+    """Also knows how often a term occurs in a document.
+
+    The counts are bit-sliced: slice N has the pairs in whose ``count - 1`` bit N is set. So the
+    usual count of 1 takes no memory, and many counts are read with a few bitmap operations.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._slices: list[Postings] = []
+
+    def update(self, doc: int, counts: Mapping[bytes, int], is_added: bool) -> None:
+        """Add the terms of a document, or remove those that were added."""
+        change = Postings.add if is_added else Postings.remove
+        for term, count in counts.items():
+            change(self, term, doc)
+            if count == 1:
+                continue
+            for bit in range((count - 1).bit_length()):
+                if bit == len(self._slices):
+                    self._slices.append(Postings())
+                if (count - 1) >> bit & 1:
+                    change(self._slices[bit], term, doc)
+
+    def count(self, term: bytes, docs: BitMap, ids: Ids) -> Floats:
+        """Return how often a term occurs in each of ``docs``, whose array is ``ids``."""
+        counts = np.zeros(len(ids))
+        parts = [(1, self), *((1 << bit, each) for bit, each in enumerate(self._slices))]
+        for amount, postings in parts:
+            if term in postings.terms:
+                found = postings.find(term) & docs
+                if len(found) == len(ids):
+                    counts += amount
+                else:
+                    counts[ids.searchsorted(to_ids(found))] += amount
+        return counts
+
+    @property
+    def memory(self) -> int:
+        return super().memory + sum(each.memory for each in self._slices)

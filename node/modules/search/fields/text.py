@@ -1,0 +1,99 @@
+"""TEXT fields: words, their stems, and what scoring needs to know about them."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Any, Final
+
+from sentrio.node.modules.search.fields.base import require_string
+from sentrio.node.modules.search.fields.columns import Column, ObjectColumn
+from sentrio.node.modules.search.fields.postings import CountingPostings
+from sentrio.node.modules.search.schema import Field, Schema
+from sentrio.node.modules.search.words import MIN_STEMMED_BYTES, find_stem, split_words
+
+# No word has a control character.
+STEM_MARK: Final = b"\1"  # begins the term for all words that have a stem and differ from it
+_DELIMITER: Final = b"\0"
+_FILLER: Final = b"\2"
+_GAP: Final = [_FILLER] * 99  # between the strings of an array: Redis's MULTI_TEXT_SLOP
+HEADER_BYTES: Final = 40
+
+
+class TextIndex:
+    """The documents of each term, and the words of each document.
+
+    language     of the documents that are put from now on
+    lengths      the number of words in each document, without stop words
+    word_count   their sum
+    """
+
+    def __init__(self, field: Field, schema: Schema) -> None:
+        self.field = field
+        self.language = schema.language
+        self.postings = CountingPostings()
+        self.lengths = Column(0)
+        self.word_count = 0
+        self._stopwords = schema.stopwords
+        # The language and the words of each document, joined. They give the positions for phrases,
+        # and the terms to remove after the key has changed.
+        self._records = ObjectColumn(b"")
+        self._record_bytes = 0
+
+    def put(self, doc: int, values: list[Any]) -> None:
+        words = self._split(values)
+        record = _DELIMITER.join([self.language, *words]) if words else b""
+        old = self._records.get(doc)
+        if record == old:
+            return
+        if old:
+            self.postings.update(doc, self.count_terms(doc), is_added=False)
+            self._record_bytes -= HEADER_BYTES + len(old)
+        self._records.put(doc, record)
+        if record:
+            self.postings.update(doc, self.count_terms(doc), is_added=True)
+            self._record_bytes += HEADER_BYTES + len(record)
+        length = len(words) - words.count(_FILLER)
+        self.word_count += length - int(self.lengths.get(doc))
+        self.lengths.put(doc, length)
+
+    def _split(self, values: list[Any]) -> list[bytes]:
+        stopwords = self._stopwords
+        words: list[bytes] = []
+        for text in map(require_string, values):
+            if words:
+                words += _GAP
+            words += [word for word in split_words(text) if word not in stopwords]
+            if not text and b"INDEXEMPTY" in self.field.flags:
+                words.append(b"")
+        return words
+
+    def count_terms(self, doc: int) -> dict[bytes, int]:
+        """Return how often each word and each marked stem occurs in a document."""
+        language, *words = self._records.get(doc).split(_DELIMITER)
+        counts = Counter(words)
+        counts.pop(_FILLER, None)
+        for word, stem in self._find_stems(list(counts), language):
+            counts[stem] = counts.get(stem, 0) + counts[word]
+        return counts
+
+    def _find_stems(self, words: list[bytes], language: bytes) -> list[tuple[bytes, bytes]]:
+        if b"NOSTEM" in self.field.flags:
+            return []
+        return [
+            (word, STEM_MARK + stem)
+            for word in words
+            if len(word) >= MIN_STEMMED_BYTES and (stem := find_stem(word, language)) != word
+        ]
+
+    def locate(self, doc: int, terms: set[bytes], start: int) -> tuple[list[int], int]:
+        """Return where a document has any of the terms, counted from ``start``, and its end."""
+        language, *words = self._records.get(doc).split(_DELIMITER)
+        if any(term.startswith(STEM_MARK) and doc in self.postings.find(term) for term in terms):
+            stems = self._find_stems(list(set(words)), language)
+            terms = terms | {word for word, stem in stems if stem in terms}
+        return [at for at, word in enumerate(words, start) if word in terms], start + len(words)
+
+    @property
+    def memory(self) -> int:
+        columns = self.lengths.memory + self._records.memory
+        return self.postings.memory + columns + self._record_bytes

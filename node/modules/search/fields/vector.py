@@ -1,0 +1,40 @@
+"""VECTOR fields: passes the vectors of documents to a vector index."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import numpy as np
+
+from sentrio.node.modules.search.fields.columns import Column
+from sentrio.node.modules.search.vectors.index import VectorIndex
+from sentrio.node.modules.search.vectors.options import VectorOptions
+
+
+class VectorField:
+    """A vector index that is left alone when only a document's TTL or other fields change."""
+
+    def __init__(self, options: VectorOptions) -> None:
+        self.index = VectorIndex(options)
+        self._options = options
+        self._digests = Column(0, np.int64)  # 0 for a document without vectors
+
+    def put(self, doc: int, values: list[Any]) -> None:
+        options = self._options
+        vectors = [
+            options.from_blob(value) if type(value) is bytes else options.from_json(value)
+            for value in values
+        ]
+        digest = hash(b"".join([vector.tobytes() for vector in vectors])) | 1 if vectors else 0
+        old = self._digests.get(doc)
+        if digest == old:
+            return
+        if old:
+            self.index.remove(doc)
+        if vectors:
+            self.index.add(doc, vectors)
+        self._digests.put(doc, digest)
+
+    @property
+    def memory(self) -> int:
+        return self.index.memory + self._digests.memory

@@ -1,0 +1,160 @@
+"""The documents of one index on one server, and the indexes of their fields."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from math import isfinite, isnan
+from typing import Final
+
+import numpy as np
+from pyroaring import BitMap
+
+from sentrio.node.module_api import DatabaseView, parse_float
+from sentrio.node.modules.search.budget import Budget
+from sentrio.node.modules.search.fields.base import FieldIndex
+from sentrio.node.modules.search.fields.columns import Column
+from sentrio.node.modules.search.fields.geo import GeoIndex
+from sentrio.node.modules.search.fields.numeric import NumericIndex
+from sentrio.node.modules.search.fields.sortable import SortKeys
+from sentrio.node.modules.search.fields.tag import TagIndex
+from sentrio.node.modules.search.fields.text import TextIndex
+from sentrio.node.modules.search.fields.vector import VectorField
+from sentrio.node.modules.search.query.cache import QueryCache
+from sentrio.node.modules.search.schema import Field, Schema
+from sentrio.node.modules.search.source import Source, read_source
+from sentrio.node.modules.search.words import LANGUAGES
+
+DOCUMENT_BYTES: Final = 120  # its entries in `ids` and `keys`, its ID, and the header of its key
+READ_NS: Final = 10_000
+VALUE_NS: Final = 300
+
+
+class Index:
+    """Gives each document an ID, which is reused after its deletion, and indexes its fields.
+
+    docs      all IDs that are in use
+    keys      the key of each ID; ``ids`` is the reverse
+    scores    the factor of each document's score
+    missing   for each field with INDEXMISSING, the documents that lack it
+    parse     returns the tree of a query's text and options
+    """
+
+    def __init__(self, name: bytes, schema: Schema, db: DatabaseView) -> None:
+        self.name = name
+        self.schema = schema
+        self.parse = QueryCache(schema).parse
+        self.docs = BitMap()
+        self.keys: list[bytes] = []
+        self.ids: dict[bytes, int] = {}
+        self.key_memory = 0
+        self.scores = Column(schema.score)
+        self.texts: dict[bytes, TextIndex] = {}
+        self.tags: dict[bytes, TagIndex] = {}
+        self.numbers: dict[bytes, NumericIndex] = {}
+        self.points: dict[bytes, GeoIndex] = {}
+        self.vectors: dict[bytes, VectorField] = {}
+        self.sort_keys: dict[bytes, SortKeys] = {}
+        self.missing: dict[bytes, BitMap] = {}
+        self._db = db
+        self._free_ids = BitMap()
+        self._parts: list[tuple[Field, FieldIndex]] = []
+        for field in schema.fields.values():
+            self._add_field(field)
+
+    def _add_field(self, field: Field) -> None:
+        is_numeric = field.type == "NUMERIC"  # its index also serves for sorting
+        if b"NOINDEX" not in field.flags or (is_numeric and field.is_sortable):
+            self._parts.append((field, self._add_field_index(field)))
+        if field.is_sortable and not is_numeric:
+            self._parts.append((field, self.sort_keys.setdefault(field.name, SortKeys(field))))
+        if b"INDEXMISSING" in field.flags:
+            self.missing[field.name] = BitMap()
+
+    def _add_field_index(self, field: Field) -> FieldIndex:
+        if field.vector is not None:
+            return self.vectors.setdefault(field.name, VectorField(field.vector))
+        if field.type == "TEXT":
+            return self.texts.setdefault(field.name, TextIndex(field, self.schema))
+        if field.type == "TAG":
+            return self.tags.setdefault(field.name, TagIndex(field))
+        if field.type == "GEO":
+            return self.points.setdefault(field.name, GeoIndex())
+        return self.numbers.setdefault(field.name, NumericIndex())
+
+    def put(self, key: bytes, source: Source) -> None:
+        """Add or update a document. After ValueError or ReplyError, the caller must remove it."""
+        doc = self.ids.get(key)
+        if doc is None:
+            doc = self._assign_id(key)
+        self._read_special_fields(doc, source)
+        for field, part in self._parts:
+            values = source.extract(field)
+            part.put(doc, values or [])
+            if (missing := self.missing.get(field.name)) is not None:
+                (missing.add if values is None else missing.discard)(doc)
+
+    def _assign_id(self, key: bytes) -> int:
+        if self._free_ids:
+            doc = self._free_ids.min()
+            self._free_ids.remove(doc)
+            self.keys[doc] = key
+        else:
+            doc = len(self.keys)
+            self.keys.append(key)
+        self.ids[key] = doc
+        self.docs.add(doc)
+        self.key_memory += DOCUMENT_BYTES + len(key)
+        return doc
+
+    def _read_special_fields(self, doc: int, source: Source) -> None:
+        schema = self.schema
+        if schema.score_field:
+            score = parse_float(source.load(schema.score_field) or b"")
+            self.scores.put(doc, score if score is not None and isfinite(score) else schema.score)
+        if schema.language_field:
+            language = (source.load(schema.language_field) or b"").lower()
+            for text in self.texts.values():
+                text.language = language if language in LANGUAGES else schema.language
+
+    def remove(self, key: bytes) -> None:
+        """Remove a document, if it is in the index."""
+        doc = self.ids.pop(key, None)
+        if doc is None:
+            return
+        for _, part in self._parts:
+            part.put(doc, [])
+        for docs in (self.docs, *self.missing.values()):
+            docs.discard(doc)
+        self.keys[doc] = b""
+        self._free_ids.add(doc)
+        self.key_memory -= DOCUMENT_BYTES + len(key)
+
+    def read(self, doc: int) -> Source:
+        """Return a document's content. The index must be up to date."""
+        source = read_source(self._db, self.schema, self.keys[doc])
+        assert source is not None
+        return source
+
+    def list_values(
+        self, field: Field, docs: Sequence[int], budget: Budget
+    ) -> list[float | bytes | None]:
+        """Return the value by which each document sorts in a field, or None if it has none."""
+        name = field.name
+        budget.charge(VALUE_NS * len(docs))
+        if name in self.numbers:
+            numbers = self.numbers[name].column.take(np.asarray(docs, np.uint32))
+            return [None if isnan(number) else number for number in numbers.tolist()]
+        if name in self.sort_keys:
+            return list(map(self.sort_keys[name].column.get, docs))
+        budget.charge(READ_NS * len(docs))
+        values: list[float | bytes | None] = []
+        for doc in docs:
+            budget.check_timeout()
+            value = self.read(doc).load(name)
+            values.append(parse_float(value or b"") if field.type == "NUMERIC" else value)
+        return values
+
+    @property
+    def memory(self) -> int:
+        """An estimate in bytes."""
+        return self.key_memory + self.scores.memory + sum([part.memory for _, part in self._parts])

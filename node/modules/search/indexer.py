@@ -1,0 +1,154 @@
+"""Keeps an index in agreement with the data.
+
+A write only notes its key. The key is read again in the background, or by the next query if that
+comes first. An index is current when its scan has ended, no key is noted and no deadline is due.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import Final
+
+from sentrio.node.module_api import ReplyError, Server, parse_float
+from sentrio.node.modules.search.deadlines import Deadlines
+from sentrio.node.modules.search.expressions import is_true
+from sentrio.node.modules.search.index import Index
+from sentrio.node.modules.search.schema import Schema
+from sentrio.node.modules.search.source import Source, read_source
+
+SCAN_COUNT: Final = 32
+MAX_PACING_KEYS: Final = 10_000
+STEP_SECONDS: Final = 0.0005
+MAX_UPDATES_PER_STEP: Final = 64  # also ends a step if the clock is simulated
+
+
+class Indexer:
+    """An index, and the work that it lacks.
+
+    definition   the entry of the metadata that it was made from
+    pending      keys to read again, in the order of their first change
+    last_error   the reason and the key of the last of the ``failures`` to index a document
+    """
+
+    def __init__(self, server: Server, name: bytes, definition: bytes, schema: Schema) -> None:
+        self._server = server
+        self._db = server.database(0)
+        self._cursor = 0
+        self._scanned = 0
+        self._backlog = 0  # the number of pending keys after the last step
+        self._deadlines = Deadlines()
+        self.definition = definition
+        self.index = Index(name, schema, self._db)
+        self.is_scanning = len(self._db) > 0
+        self.pending: OrderedDict[bytes, None] = OrderedDict()
+        self.failures = 0
+        self.last_error = b"N/A", b"N/A"
+        self.uses = 0
+
+    def note_change(self, key: bytes) -> None:
+        """Note a key with one of the index's prefixes."""
+        self.pending[key] = None
+
+    def is_deleted(self, key: bytes) -> bool:
+        """Return whether a key is in the index, but no longer in the database."""
+        return key in self.index.ids and key not in self._db
+
+    def is_current(self) -> bool:
+        """Return whether the index agrees with the data."""
+        return not (self.pending or self.is_scanning or self._deadlines.is_due(self._server.now))
+
+    def has_work(self) -> bool:
+        """Return whether :meth:`advance` or :meth:`improve_vectors` would do anything."""
+        vectors = self.index.vectors.values()
+        return not self.is_current() or any(field.index.needs_work for field in vectors)
+
+    def advance(self, keeps_pace: bool) -> None:
+        """Read keys for about STEP_SECONDS.
+
+        With ``keeps_pace``, first read as many keys as were noted since the last step, so that the
+        backlog shrinks while clients keep writing.
+        """
+        now = self._server.now
+        if keeps_pace:
+            for _ in range(min(len(self.pending) - self._backlog, MAX_PACING_KEYS)):
+                self._update(self.pending.popitem(last=False)[0], now)
+        self._read_keys(now)
+        self._backlog = len(self.pending)
+
+    def improve_vectors(self) -> None:
+        """Take a step of building or compacting each vector index. Queries do not wait for that."""
+        for field in self.index.vectors.values():
+            if field.index.needs_work:
+                field.index.work()
+
+    def _read_keys(self, now: int) -> None:
+        server, pending = self._server, self.pending
+        until = server.monotonic() + STEP_SECONDS
+        for _ in range(MAX_UPDATES_PER_STEP):
+            if pending:
+                self._update(pending.popitem(last=False)[0], now)
+            elif self._deadlines.is_due(now):
+                self._update(self._deadlines.pop(), now)
+            elif self.is_scanning:
+                self._scan()
+            else:
+                break
+            if server.monotonic() > until:
+                break
+
+    def _scan(self) -> None:
+        self._cursor, keys = self._db.scan(self._cursor, SCAN_COUNT)
+        self._scanned += len(keys)
+        self.is_scanning = self._cursor != 0
+        prefixes = self.index.schema.prefixes
+        self.pending.update((key, None) for key in sorted(keys) if key.startswith(prefixes))
+
+    def _update(self, key: bytes, now: int) -> None:
+        db, index = self._db, self.index
+        deadline = db.deadline(key)
+        source = read_source(db, index.schema, key)
+        if source is None or (deadline is not None and deadline <= now):
+            self.remove(key)
+            return
+        if (field_deadline := db.field_deadline(key)) is not None:
+            deadline = min(field_deadline, deadline or field_deadline)
+        self._deadlines.schedule(key, deadline)
+        try:
+            if _passes_filter(index.schema, key, source):
+                index.put(key, source)
+            else:
+                index.remove(key)
+        except (ValueError, ReplyError) as error:
+            index.remove(key)
+            self.failures += 1
+            reason = error.text if isinstance(error, ReplyError) else str(error).encode()
+            self.last_error = reason, key
+
+    def remove(self, key: bytes) -> None:
+        """Forget a key."""
+        self.index.remove(key)
+        self._deadlines.schedule(key, None)
+
+    @property
+    def progress(self) -> float:
+        """The fraction of the keys that the scan has covered."""
+        return min(0.99, self._scanned / max(1, len(self._db))) if self.is_scanning else 1.0
+
+    @property
+    def memory(self) -> int:
+        return self.index.memory + self._deadlines.memory
+
+
+def _passes_filter(schema: Schema, key: bytes, source: Source) -> bool:
+    if schema.filter is None:
+        return True
+    row: dict[bytes, bytes | float | None] = {}
+    for name in schema.filter.properties:
+        value = key if name == b"__key" else source.load(name)
+        if value is not None:
+            field = schema.fields.get(name)
+            row[name] = parse_float(value) if field and field.type == "NUMERIC" else value
+    try:
+        return is_true(schema.filter.evaluate(row))
+    except ReplyError:
+        return False  # a field is missing, or has the wrong type

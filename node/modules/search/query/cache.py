@@ -1,0 +1,42 @@
+"""Remembers the trees of recent queries. Those for vectors usually differ only in a parameter."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.node.modules.search.query.nodes import Query
+from sentrio.node.modules.search.query.options import QueryOptions
+from sentrio.node.modules.search.query.parser import Parser
+from sentrio.node.modules.search.schema import Schema
+
+MAX_QUERIES: Final = 64
+MAX_CACHED_BYTES: Final = 512
+
+
+class QueryCache:
+    """The parsed queries of one index."""
+
+    def __init__(self, schema: Schema) -> None:
+        self._schema = schema
+        self._queries: dict[object, Query] = {}
+
+    def parse(self, text: bytes, options: QueryOptions) -> Query:
+        """Return the tree of a query. Raises ReplyError."""
+        if options.fields or options.filters or options.keeps_stopwords:
+            return Parser(self._schema, text, options).parse()
+        key = (
+            text,
+            options.dialect,
+            options.verbatim,
+            options.language,
+            options.slop,
+            options.in_order,
+        )
+        query = self._queries.get(key)
+        if query is None or not query.params.items() <= options.params.items():
+            query = Parser(self._schema, text, options).parse()
+            if len(self._queries) == MAX_QUERIES:
+                self._queries.clear()
+            if len(text) + sum(map(len, query.params.values())) <= MAX_CACHED_BYTES:
+                self._queries[key] = query
+        return query

@@ -1,0 +1,178 @@
+"""Finds the documents that match a query on one shard."""
+
+from __future__ import annotations
+
+from math import inf, nextafter
+from typing import Final
+
+from pyroaring import BitMap
+
+from sentrio.node.module_api import Context, key_slot
+from sentrio.node.modules.search.budget import Budget
+from sentrio.node.modules.search.fields.columns import to_ids, unite
+from sentrio.node.modules.search.fields.geo import METERS_PER_UNIT
+from sentrio.node.modules.search.index import Index
+from sentrio.node.modules.search.query.lexer import get_parameter
+from sentrio.node.modules.search.query.nodes import (
+    Circle,
+    Everything,
+    Group,
+    Intersection,
+    Knn,
+    Missing,
+    Node,
+    Not,
+    Optional,
+    Query,
+    Range,
+    Tags,
+    Text,
+    Union,
+    VectorRange,
+)
+from sentrio.node.modules.search.query.options import QueryOptions
+from sentrio.node.modules.search.query.proximity import are_close
+from sentrio.node.modules.search.query.terms import find_terms
+
+NODE_NS: Final = 5000
+SLOT_NS: Final = 300
+WORD_NS: Final = 200
+# An intersection begins with the conditions whose cost does not depend on the candidates.
+_STAGES: Final[dict[type, int]] = {Tags: 0, Text: 0, Missing: 0, Range: 1, VectorRange: 3}
+
+
+def find_visible(ctx: Context, index: Index, budget: Budget) -> BitMap:
+    """Return the documents that this shard answers for: all, except during a slot move."""
+    if not ctx.is_sharded:
+        return index.docs
+    slots, keys = ctx.find_exclusions()
+    hidden = [index.ids[key] for key in keys if key in index.ids]
+    if slots:
+        budget.charge(SLOT_NS * len(index.ids))
+        foreign = set(slots)
+        hidden += [doc for key, doc in index.ids.items() if key_slot(key) in foreign]
+    return index.docs - BitMap(hidden) if hidden else index.docs
+
+
+class Matches:
+    """The result of a query. Its bitmaps may belong to the index, and must not be changed.
+
+    docs        the matching documents
+    distances   for each of the query's `distance_names`, the distance by document
+    found       for each node, a set that has those of ``docs`` that matched it and its ancestors
+    terms       for each node of words or tags, the documents of each term
+    """
+
+    def __init__(
+        self, ctx: Context, index: Index, query: Query, options: QueryOptions, budget: Budget
+    ) -> None:
+        self.index = index
+        self.query = query
+        self.options = options
+        self.budget = budget
+        self.distances: dict[bytes, dict[int, float]] = {}
+        self.found: dict[Node, BitMap] = {}
+        self.terms: dict[Node, dict[bytes, BitMap]] = {}
+        within = find_visible(ctx, index, budget)
+        if options.keys is not None:
+            within = within & BitMap([index.ids[key] for key in options.keys if key in index.ids])
+        self.docs = self._match(query.root, within)
+        if query.knn is not None:
+            self.docs = self._match_vectors(query.knn, self.docs)
+
+    def _match(self, node: Node, within: BitMap) -> BitMap:
+        """Return those of the documents ``within`` that match a node."""
+        self.budget.charge(NODE_NS + len(within) // 8)
+        if isinstance(node, Everything):
+            docs = within
+        elif isinstance(node, Intersection):
+            docs = self._match_all(node, within)
+        elif isinstance(node, Union):
+            docs = unite([self._match(child, within) for child in node.children])
+        elif isinstance(node, Not):
+            docs = within - self._match(node.child, within)
+        elif isinstance(node, Optional):
+            self._match(node.child, within)
+            docs = within
+        else:
+            docs = self._match_field(node, within)
+        self.found[node] = docs
+        return docs
+
+    def _match_field(self, node: Node, within: BitMap) -> BitMap:
+        index, budget = self.index, self.budget
+        if isinstance(node, (Tags, Text)):
+            terms = self.terms[node] = find_terms(index, node, budget)
+            docs = unite(list(terms.values()))
+            return docs if within is index.docs else docs & within
+        if isinstance(node, Range):
+            return index.numbers[node.field].find(*_close_interval(node), within, budget)
+        if isinstance(node, Circle):
+            meters = node.radius * METERS_PER_UNIT[node.unit]
+            return index.points[node.field].find(node.center, meters, within, budget)
+        if isinstance(node, VectorRange):
+            return self._match_vectors(node, within)
+        return index.missing[node.field] & within if isinstance(node, Missing) else BitMap()
+
+    def _match_all(self, node: Intersection, within: BitMap) -> BitMap:
+        for child in sorted(node.children, key=lambda child: _STAGES.get(type(child), 2)):
+            within = self._match(child, within)
+        if (node.slop < 0 and not node.in_order) or len(node.children) == 1:
+            return within
+        self.charge_words(within, len(node.children))
+        slop = inf if node.slop < 0 else node.slop
+        check = self.budget.check_timeout
+        return BitMap(
+            [doc for doc in within if are_close(self.locate(node, doc), slop, node.in_order, check)]
+        )
+
+    def _match_vectors(self, node: Knn | VectorRange, within: BitMap) -> BitMap:
+        vectors = self.index.vectors[node.field].index
+        blob = get_parameter(self.options.params, node.parameter)
+        allowed = None if within is self.index.docs else within
+        charge = self.budget.charge
+        if isinstance(node, Knn):
+            distances = vectors.search(blob, allowed, node.attributes, charge, count=node.count)
+        else:
+            distances = vectors.search(blob, allowed, node.attributes, charge, radius=node.radius)
+        if node.alias:
+            self.distances[node.alias] = distances
+        return BitMap(distances)
+
+    def charge_words(self, docs: BitMap, passes: int) -> None:
+        """Announce that all words of some documents will be read several times."""
+        ids = to_ids(docs)
+        for text in self.index.texts.values():
+            words = int(text.lengths.take(ids).sum())
+            self.budget.charge(passes * (NODE_NS * len(ids) + WORD_NS * words))
+
+    def locate(self, group: Group, doc: int) -> list[list[int]]:
+        """Return the positions in a document of each child that has matched words in it."""
+        return [positions for child in group.children if (positions := self._locate(child, doc))]
+
+    def _locate(self, node: Node, doc: int) -> list[int]:
+        self.budget.check_timeout()
+        if doc not in self.found[node]:
+            return []
+        if isinstance(node, Optional):
+            return self._locate(node.child, doc)
+        if isinstance(node, Group):
+            return sorted({at for positions in self.locate(node, doc) for at in positions})
+        if not isinstance(node, Text):
+            return []
+        # As in Redis, positions continue from one field to the next.
+        terms, start = set(self.terms[node]), 0
+        located: list[int] = []
+        for name, text in self.index.texts.items():
+            positions, start = text.locate(doc, terms, start)
+            if node.scope is None or name in node.scope:
+                located += positions
+        return located
+
+
+def _close_interval(node: Range) -> tuple[float, float]:
+    """Return the least and the greatest value in a range. The first is greater if it is empty."""
+    if node.low == node.high and (node.excludes_low or node.excludes_high):
+        return inf, -inf
+    low = nextafter(node.low, inf) if node.excludes_low else node.low
+    return low, nextafter(node.high, -inf) if node.excludes_high else node.high

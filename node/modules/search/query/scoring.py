@@ -1,0 +1,177 @@
+"""Rates how well documents match, by the formulas of Redis's scorers, for all of them at once."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+from math import floor, log, log2
+from typing import Final
+
+import numpy as np
+from pyroaring import BitMap
+
+from sentrio.node.modules.search.fields.columns import Floats, Ids, to_ids
+from sentrio.node.modules.search.index import Index
+from sentrio.node.modules.search.query.matching import Matches
+from sentrio.node.modules.search.query.nodes import (
+    Everything,
+    Group,
+    Intersection,
+    Missing,
+    Node,
+    Not,
+    Optional,
+    Tags,
+    Text,
+    Union,
+)
+from sentrio.node.modules.search.query.options import QueryOptions
+from sentrio.node.modules.search.query.proximity import measure_spread
+from sentrio.node.modules.search.query.statistics import Statistics, measure, name_term
+
+K1: Final = float(np.float32(1.2))  # Redis has it in single precision
+B: Final = 0.75
+TANH_FACTOR: Final = 4
+STEP_NS: Final = 30_000
+SCORE_NS: Final = 60
+
+
+def are_scores_equal(index: Index, root: Node, options: QueryOptions) -> bool:
+    """Return whether all matches are sure to have one score, so that ranking can skip scoring."""
+    if index.schema.score_field or options.scorer != b"BM25STD":
+        return options.scorer == b"DOCSCORE" and not index.schema.score_field
+    return _is_constant(root, bool(index.texts))
+
+
+def _is_constant(node: Node, has_lengths: bool) -> bool:
+    if isinstance(node, Intersection):
+        return all(_is_constant(child, has_lengths) for child in node.children)
+    if isinstance(node, Tags):
+        return not has_lengths and len(node.tags) == 1 and isinstance(node.tags[0], bytes)
+    if isinstance(node, (Everything, Missing)):
+        return not has_lengths
+    return not isinstance(node, (Text, Union, Optional))
+
+
+def compute_scores(matches: Matches, statistics: Statistics | None) -> Floats:
+    """Return the score of each of ``matches.docs``. Without statistics, this server's are used."""
+    index = matches.index
+    scorer = _Scorer(matches, statistics or measure(index, index.docs, matches.terms))
+    with np.errstate(all="ignore"):  # nested weights can overflow
+        return np.nan_to_num(scorer.compute())
+
+
+class _Scorer:
+    def __init__(self, matches: Matches, statistics: Statistics) -> None:
+        self._matches = matches
+        self._statistics = statistics
+        self._name = matches.options.scorer
+        self._is_standard = self._name.startswith(b"BM25STD")
+        self._texts = list(matches.index.texts.values())
+        self._average_length = statistics.length / max(1, statistics.doc_count)
+
+    def compute(self) -> Floats:
+        matches, name = self._matches, self._name
+        ids = to_ids(matches.docs)
+        factors = matches.index.scores.take(ids)
+        if name == b"DOCSCORE":
+            return factors
+        scores = self._score(matches.query.root, matches.docs)
+        if name == b"DISMAX":
+            return scores
+        scores *= factors
+        if self._is_standard:
+            return scores if name == b"BM25STD" else np.tanh(scores / TANH_FACTOR)
+        if name != b"BM25":
+            norms = self._find_top_counts() if name == b"TFIDF" else self._find_lengths(ids)
+            scores = np.where(norms > 0, scores / norms, 0)
+        return scores / self._measure_spreads()
+
+    def _score(self, node: Node, docs: BitMap) -> Floats:
+        """Return a node's part of the scores of documents that match it."""
+        matches = self._matches
+        matches.budget.charge(STEP_NS + SCORE_NS * len(docs))
+        if isinstance(node, (Group, Optional)):
+            children = node.children if isinstance(node, Group) else [node.child]
+            subsets = ((child, docs & matches.found[child]) for child in children)
+            parts = ((some, self._score(child, some)) for child, some in subsets if some)
+            scores = self._combine(node, docs, parts)
+        elif isinstance(node, Text) or (isinstance(node, Tags) and matches.options.scores_tags):
+            terms = ((term, docs & having) for term, having in matches.terms[node].items())
+            parts = ((some, self._score_term(node, term, some)) for term, some in terms if some)
+            scores = self._combine(node, docs, parts)
+        elif isinstance(node, (Everything, Missing)) or not (
+            self._is_standard or isinstance(node, (Not, Tags))
+        ):
+            scores = self._saturate(np.ones(len(docs)), to_ids(docs))
+        else:
+            scores = np.zeros(len(docs))
+        return node.weight * scores
+
+    def _combine(self, node: Node, docs: BitMap, parts: Iterable[tuple[BitMap, Floats]]) -> Floats:
+        """Add up the scores of subsets of ``docs``. Of alternatives, DISMAX takes the best."""
+        takes_best = self._name == b"DISMAX" and not isinstance(node, Intersection)
+        ids, total = to_ids(docs), np.zeros(len(docs))
+        for subset, scores in parts:
+            at = slice(None) if len(subset) == len(ids) else ids.searchsorted(to_ids(subset))
+            total[at] = np.maximum(total[at], scores) if takes_best else total[at] + scores
+        return total
+
+    def _score_term(self, node: Node, term: bytes, docs: BitMap) -> Floats:
+        self._matches.budget.charge((STEP_NS + SCORE_NS * len(docs)) * max(1, len(self._texts)))
+        ids = to_ids(docs)
+        counts = np.ones(len(ids)) if isinstance(node, Tags) else self._count(term, docs, ids)
+        return self._compute_idf(name_term(node, term)) * self._saturate(counts, ids)
+
+    def _count(self, term: bytes, docs: BitMap, ids: Ids) -> Floats:
+        counts = (text.field.weight * text.postings.count(term, docs, ids) for text in self._texts)
+        return sum(counts, np.zeros(len(ids)))
+
+    def _compute_idf(self, term: bytes) -> float:
+        """Return the inverse document frequency. The term may be newer than the statistics."""
+        having = self._statistics.frequencies.get(term) or 1
+        total = max(self._statistics.doc_count, having)
+        if self._is_standard:
+            return log(1 + (total - having + 0.5) / (having + 0.5))
+        return 1 if self._name == b"DISMAX" else floor(log2(1 + (total + 1) / having))
+
+    def _saturate(self, counts: Floats, ids: Ids) -> Floats:
+        """Return what the occurrences of a term are worth in each document."""
+        average = self._average_length
+        if self._is_standard:
+            ratios = self._find_lengths(ids) / average if average else 1.0
+            return counts * (K1 + 1) / (counts + K1 * (1 - B + B * ratios))
+        return counts / (counts + K1 * (0.5 + 0.5 * average)) if self._name == b"BM25" else counts
+
+    def _find_lengths(self, ids: Ids) -> Floats:
+        lengths = (text.field.weight * text.lengths.take(ids) for text in self._texts)
+        return sum(lengths, np.zeros(len(ids)))
+
+    def _find_top_counts(self) -> Floats:
+        """Return how often the most frequent term of each document occurs in it."""
+        matches = self._matches
+        matches.charge_words(matches.docs, passes=3)
+        top_counts = np.ones(len(matches.docs))
+        for at, doc in enumerate(matches.docs if self._texts else ()):
+            matches.budget.check_timeout()
+            totals: defaultdict[bytes, float] = defaultdict(float)
+            for text in self._texts:
+                for term, count in text.count_terms(doc).items():
+                    totals[term] += text.field.weight * count
+            top_counts[at] = max(totals.values(), default=1)
+        return top_counts
+
+    def _measure_spreads(self) -> Floats:
+        """Return the divisors by which the older scorers penalize words that are far apart."""
+        matches = self._matches
+        root = matches.query.root
+        if not isinstance(root, Group):
+            return np.ones(len(matches.docs))
+        matches.budget.charge(STEP_NS * len(matches.docs))
+        matches.charge_words(matches.docs, len(root.children))
+        spreads = [
+            measure_spread(matches.locate(root, doc), matches.budget.check_timeout)
+            or sum(doc in matches.found[child] for child in root.children) - 1
+            for doc in matches.docs
+        ]
+        return np.array(spreads, np.float64).clip(1)

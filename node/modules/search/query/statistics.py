@@ -1,0 +1,88 @@
+"""The totals that scores depend on. They cover all shards, so sharding does not change a score."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+
+from msgspec import Struct, msgpack
+from pyroaring import BitMap
+
+from sentrio.node.module_api import Context
+from sentrio.node.modules.search import declaration
+from sentrio.node.modules.search.budget import Budget
+from sentrio.node.modules.search.catalog import open_index
+from sentrio.node.modules.search.fields.columns import to_ids, unite
+from sentrio.node.modules.search.index import Index
+from sentrio.node.modules.search.query.matching import find_visible
+from sentrio.node.modules.search.query.nodes import Group, Node, Optional, Tags, Text
+from sentrio.node.modules.search.query.options import QueryOptions
+from sentrio.node.modules.search.query.terms import find_terms
+
+
+class Statistics(Struct):
+    """Totals of an index, for one query."""
+
+    doc_count: int
+    length: float  # the words of all documents, each times the weight of its field
+    frequencies: dict[bytes, int]  # the number of documents, by :func:`name_term`
+
+
+def name_term(node: Node, term: bytes) -> bytes:
+    """Return a term's key in the statistics. All TEXT fields share their terms."""
+    return b"%b\0%b" % (node.field, term) if isinstance(node, Tags) else term
+
+
+def measure(index: Index, docs: BitMap, terms: dict[Node, dict[bytes, BitMap]]) -> Statistics:
+    """Return the statistics of ``docs``, for the terms of each node."""
+    texts = index.texts.values()
+    hidden = BitMap() if docs is index.docs else index.docs - docs
+    length = 0.0
+    for text in texts:
+        length += text.field.weight * (
+            text.word_count - float(text.lengths.take(to_ids(hidden)).sum())
+        )
+    frequencies = {}
+    for node, postings in terms.items():
+        is_partial = isinstance(node, Text) and node.scope is not None
+        for term, found in postings.items():
+            having = unite([text.postings.find(term) for text in texts]) if is_partial else found
+            frequencies[name_term(node, term)] = having.difference_cardinality(hidden)
+    return Statistics(len(docs), length, frequencies)
+
+
+async def gather_statistics(
+    ctx: Context, name: bytes, text: bytes, options: QueryOptions
+) -> Statistics | None:
+    """Return the statistics of a cluster for a query, or None on a single server."""
+    if not ctx.is_sharded:
+        return None
+    replies = await ctx.gather(declaration.measure_shard, msgpack.encode((name, text, options)))
+    parts = [msgpack.decode(reply, type=Statistics) for reply in replies]
+    frequencies: Counter[bytes] = Counter()
+    for part in parts:
+        frequencies.update(part.frequencies)
+    doc_count = sum(part.doc_count for part in parts)
+    return Statistics(doc_count, sum(part.length for part in parts), dict(frequencies))
+
+
+async def measure_shard(ctx: Context, request: bytes) -> bytes:
+    """Return one shard's part of :func:`gather_statistics`."""
+    name, text, options = msgpack.decode(request, type=tuple[bytes, bytes, QueryOptions])
+    index = await open_index(ctx, name)
+    budget = Budget(ctx, options.timeout_ms)
+    terms: dict[Node, dict[bytes, BitMap]] = {
+        node: find_terms(index, node, budget)
+        for node in _iter_scored(index.parse(text, options).root)
+    }
+    return msgpack.encode(measure(index, find_visible(ctx, index, budget), terms))
+
+
+def _iter_scored(node: Node) -> Iterator[Text | Tags]:
+    if isinstance(node, (Text, Tags)):
+        yield node
+    elif isinstance(node, Optional):
+        yield from _iter_scored(node.child)
+    elif isinstance(node, Group):
+        for child in node.children:
+            yield from _iter_scored(child)

@@ -1,0 +1,157 @@
+"""The definition of an index, parsed from the arguments of FT.CREATE and FT.ALTER."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Final
+
+from sentrio.node.module_api import Arguments, ReplyError
+from sentrio.node.modules.json.path import Path, compile_path
+from sentrio.node.modules.search.errors import refuse, take_float, take_list, take_value
+from sentrio.node.modules.search.expressions import Expression, compile_expression
+from sentrio.node.modules.search.vectors.options import VectorOptions, parse_vector_options
+from sentrio.node.modules.search.words import DEFAULT_STOPWORDS, LANGUAGES, fold_case
+
+MAX_FIELDS: Final = 1024
+MAX_WEIGHT: Final = 1e12
+# The flags that each type of field accepts, in the order of FT.INFO.
+FLAGS: Final = {
+    "TEXT": b"SORTABLE UNF NOSTEM NOINDEX WITHSUFFIXTRIE INDEXEMPTY INDEXMISSING".split(),
+    "TAG": b"CASESENSITIVE SORTABLE UNF NOINDEX WITHSUFFIXTRIE INDEXEMPTY INDEXMISSING".split(),
+    "NUMERIC": b"SORTABLE UNF NOINDEX INDEXMISSING".split(),
+    "GEO": b"SORTABLE UNF NOINDEX INDEXMISSING".split(),
+    "VECTOR": [b"INDEXMISSING"],
+}
+_UNSUPPORTED: Final = (b"temporary", b"nooffsets", b"nofields", b"nofreqs", b"async", b"indexall")
+
+
+@dataclass(slots=True, eq=False)
+class Field:
+    """One attribute of the documents."""
+
+    identifier: bytes  # a field of a hash, or a JSONPath
+    name: bytes  # in queries
+    type: str  # a key of FLAGS
+    path: Path | None  # None for hashes
+    separator: bytes  # between tags; empty if a string is one tag
+    flags: set[bytes] = field(default_factory=set)
+    weight: float = 1.0
+    vector: VectorOptions | None = None
+
+    @property
+    def is_sortable(self) -> bool:
+        return b"SORTABLE" in self.flags
+
+
+@dataclass(slots=True, eq=False)
+class Schema:
+    """Which keys an index covers, and how it reads them."""
+
+    is_json: bool = False
+    prefixes: tuple[bytes, ...] = (b"",)
+    filter: Expression | None = None
+    filter_text: bytes = b""
+    language: bytes = b"english"
+    language_field: bytes = b""
+    score: float = 1.0
+    score_field: bytes = b""
+    payload_field: bytes = b""
+    stopwords: frozenset[bytes] = DEFAULT_STOPWORDS
+    flags: set[bytes] = field(default_factory=set)
+    fields: dict[bytes, Field] = field(default_factory=dict)  # by name
+
+
+def parse_schema(statements: list[list[bytes]]) -> Schema:
+    """Parse FT.CREATE's words after the name, then each FT.ALTER's fields. Raises ReplyError."""
+    schema = Schema()
+    args = Arguments(statements[0], 0)
+    while not args.accept(b"schema"):
+        _take_option(schema, args.take(b"No schema found").lower(), args)
+    _take_fields(schema, args)
+    for words in statements[1:]:
+        schema.flags.discard(b"SKIPINITIALSCAN")
+        _take_fields(schema, Arguments(words, 0))
+    return schema
+
+
+def take_language(args: Arguments, error: bytes) -> bytes:
+    """Take the argument of LANGUAGE, or raise ``error`` if it is unknown."""
+    language = take_value(args, b"language").lower()
+    if language not in LANGUAGES:
+        raise refuse(b"LANGUAGE CHINESE") if language == b"chinese" else ReplyError(error)
+    return language
+
+
+def _take_option(schema: Schema, option: bytes, args: Arguments) -> None:
+    match option:
+        case b"on":
+            schema.is_json = args.take_choice({b"hash": False, b"json": True}, b"Invalid rule type")
+        case b"prefix":
+            schema.prefixes = tuple(take_list(args, option)) or (b"",)
+        case b"filter":
+            schema.filter_text = take_value(args, option)
+            schema.filter = compile_expression(schema.filter_text, {})
+        case b"language":
+            schema.language = take_language(args, b"Invalid language")
+        case b"score":
+            schema.score = take_float(args, option, 0, 1)
+        case b"language_field" | b"score_field" | b"payload_field":
+            setattr(schema, option.decode(), take_value(args, option))
+        case b"stopwords":
+            schema.stopwords = frozenset(map(fold_case, take_list(args, option)))
+        case b"maxtextfields" | b"nohl" | b"skipinitialscan":
+            schema.flags.add(option.upper())
+        case _:
+            unknown = ReplyError(b"Unknown argument `%b`" % args.previous())
+            raise refuse(option) if option in _UNSUPPORTED else unknown
+
+
+def _take_fields(schema: Schema, args: Arguments) -> None:
+    if not args.remaining():
+        raise ReplyError("Fields arguments are missing")
+    while args.remaining():
+        new = _take_field(args, schema.is_json)
+        if new.name in schema.fields:
+            raise ReplyError(b"Duplicate field in schema - %b" % new.name)
+        if len(schema.fields) == MAX_FIELDS:
+            raise ReplyError(f"Schema is limited to {MAX_FIELDS} fields")
+        schema.fields[new.name] = new
+
+
+def _take_field(args: Arguments, is_json: bool) -> Field:
+    identifier = args.take()
+    name = args.take(b"AS requires an argument") if args.accept(b"as") else identifier
+    kind = args.take(b"Field `%b` does not have a type" % name).upper().decode("latin-1")
+    if kind == "GEOSHAPE":
+        raise refuse(b"GEOSHAPE")
+    if kind not in FLAGS:
+        raise ReplyError(b"Invalid field type for field `%b`" % name)
+    path = compile_path(identifier) if is_json else None
+    new = Field(identifier, name, kind, path, b"" if is_json else b",")
+    if kind == "VECTOR":
+        new.vector = parse_vector_options(args)
+    while _take_field_option(new, args):
+        pass
+    if new.flags >= {b"NOINDEX", b"INDEXMISSING"}:
+        raise ReplyError(
+            b"Field `%b` cannot be defined with both `NOINDEX` and `INDEXMISSING`" % name
+        )
+    if new.is_sortable and (is_json or kind == "NUMERIC" or b"CASESENSITIVE" in new.flags):
+        new.flags.add(b"UNF")
+    return new
+
+
+def _take_field_option(new: Field, args: Arguments) -> bool:
+    if args.peek().upper() in FLAGS[new.type]:
+        new.flags.add(args.take().upper())
+    elif new.type == "TEXT" and args.accept(b"weight"):
+        new.weight = take_float(args, b"weight", 0, MAX_WEIGHT)
+    elif new.type == "TEXT" and args.accept(b"phonetic"):
+        raise refuse(b"PHONETIC")
+    elif new.type == "TAG" and args.accept(b"separator"):
+        new.separator = args.take(b"SEPARATOR requires an argument")
+        if len(new.separator) != 1:
+            raise ReplyError(b"Tag separator must be a single character. Got `%b`" % new.separator)
+    else:
+        return False
+    return True

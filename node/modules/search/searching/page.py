@@ -1,0 +1,141 @@
+"""The documents that a search returns: how a shard loads them, and how the shards' are merged."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec import Struct
+
+from sentrio.node.module_api import Context
+from sentrio.node.modules.search.budget import Budget
+from sentrio.node.modules.search.index import READ_NS, Index
+from sentrio.node.modules.search.query.matching import Matches
+from sentrio.node.modules.search.query.nodes import Everything, Query
+from sentrio.node.modules.search.query.scoring import are_scores_equal, compute_scores
+from sentrio.node.modules.search.searching.ranking import (
+    list_sort_keys,
+    rank_by_field,
+    rank_by_score,
+    sort_rows,
+)
+from sentrio.node.modules.search.searching.request import Request
+
+FIELD_NS: Final = 2000
+HITS_PER_CHECK: Final = 64
+
+
+class Hit(Struct, array_like=True, gc=False):
+    """One document. Only what the reply or the merging needs is filled in."""
+
+    doc: int
+    key: bytes
+    content: dict[bytes, bytes]
+    score: float = 0.0
+    distance: float = 0.0
+    sort_key: float | bytes | None = None
+    payload: bytes | None = None
+
+
+class Page(Struct, array_like=True):
+    """Consecutive hits, and the number of all matches."""
+
+    total: int
+    hits: list[Hit]
+
+
+def needs_scores(index: Index, query: Query, request: Request) -> bool:
+    """Return whether scores affect the reply."""
+    if request.count == 0 or (query.knn is not None and isinstance(query.root, Everything)):
+        return False  # a search for vectors alone has the score 0
+    if request.with_scores:
+        return True
+    return request.sort_by is None and not are_scores_equal(index, query.root, request.options)
+
+
+def find_page(ctx: Context, index: Index, request: Request, budget: Budget) -> Page:
+    """Return the requested page or, on a shard, all hits that could end up in or before it."""
+    query = index.parse(request.text, request.options)
+    matches = Matches(ctx, index, query, request.options, budget)
+    start, stop = request.offset, request.offset + request.count
+    is_sharded = ctx.is_sharded
+    if is_sharded:
+        start, stop = 0, stop if query.knn is None else query.knn.count
+    scores = (
+        compute_scores(matches, request.statistics) if needs_scores(index, query, request) else None
+    )
+    if request.sort_by is None:
+        docs = rank_by_score(matches, scores, stop)[start:]
+    else:
+        docs = rank_by_field(matches, request.sort_by, request.is_descending, stop)[start:]
+    hits = _load_hits(matches, request, docs)
+    if scores is not None:
+        for hit in hits:
+            hit.score = scores.item(matches.docs.rank(hit.doc) - 1)
+    if is_sharded or request.with_sort_keys:
+        _add_sort_keys(matches, request, hits)
+    return Page(len(matches.docs), hits)
+
+
+def _add_sort_keys(matches: Matches, request: Request, hits: list[Hit]) -> None:
+    if request.sort_by is not None:
+        values = list_sort_keys(matches, request.sort_by, [hit.doc for hit in hits])
+        for hit, value in zip(hits, values, strict=True):
+            hit.sort_key = value
+    if matches.query.knn is not None:
+        for hit in hits:
+            hit.distance = matches.distances[matches.query.knn.alias][hit.doc]
+
+
+def _load_hits(matches: Matches, request: Request, docs: list[int]) -> list[Hit]:
+    index, budget = matches.index, matches.budget
+    budget.charge((READ_NS + FIELD_NS * len(request.returned or ())) * len(docs))
+    hits = [Hit(doc, index.keys[doc], {}) for doc in docs]
+    if not request.omits_content:
+        _add_distances(matches, request, hits)
+        for at in range(0, len(hits), HITS_PER_CHECK):
+            budget.check_timeout()
+            _add_fields(matches, request, hits[at : at + HITS_PER_CHECK])
+    if request.with_payloads and index.schema.payload_field:
+        for hit in hits:
+            hit.payload = index.read(hit.doc).load(index.schema.payload_field)
+    return hits
+
+
+def _add_distances(matches: Matches, request: Request, hits: list[Hit]) -> None:
+    for name, origin in (request.returned or {name: name for name in matches.distances}).items():
+        if distances := matches.distances.get(origin):
+            for hit in hits:
+                if hit.doc in distances:
+                    hit.content[name] = b"%.12g" % distances[hit.doc]
+
+
+def _add_fields(matches: Matches, request: Request, hits: list[Hit]) -> None:
+    # Without RETURN, Redis puts the field of SORTBY before the document's own.
+    wanted = request.returned or ({request.sort_by: request.sort_by} if request.sort_by else {})
+    fields = [pair for pair in wanted.items() if pair[1] not in matches.distances]
+    if request.returned and not fields:
+        return
+    for hit in hits:
+        source = matches.index.read(hit.doc)
+        for name, origin in fields:
+            if (value := source.load(origin)) is not None:
+                hit.content[name] = value
+        if not request.returned:
+            first = hit.content
+            hit.content = {**first, **source.load_all(), **first} if first else source.load_all()
+
+
+def merge_pages(pages: list[Page], query: Query, request: Request) -> Page:
+    """Return the requested page, given each shard's result of :func:`find_page`."""
+    total = sum(page.total for page in pages)
+    by_key = {hit.key: hit for page in pages for hit in page.hits}
+    hits = list(by_key.values())
+    if query.knn is not None:
+        hits = sorted(hits, key=lambda hit: (hit.distance, hit.doc, hit.key))[: query.knn.count]
+        total = len(hits)
+    if request.sort_by is None:
+        hits.sort(key=lambda hit: (-hit.score, hit.distance, hit.doc, hit.key))
+    else:
+        rows = sort_rows([(hit.sort_key, hit.doc, hit.key) for hit in hits], request.is_descending)
+        hits = [by_key[key] for _, _, key in rows]
+    return Page(total, hits[request.offset : request.offset + request.count])

@@ -1,0 +1,115 @@
+"""Reads the fields of a hash or a JSON document, for indexing and for replies."""
+
+from __future__ import annotations
+
+from typing import Any, Final, TypeAlias
+
+from sentrio.node.module_api import DatabaseView, ReplyError
+from sentrio.node.modules.json.declaration import DOCUMENT
+from sentrio.node.modules.json.document import to_text, to_tree
+from sentrio.node.modules.json.path import compile_path
+from sentrio.node.modules.json.text import serialize
+from sentrio.node.modules.search.schema import Field, Schema
+
+ROOT: Final = b"$"
+
+
+class HashSource:
+    """A hash, as an index sees it."""
+
+    __slots__ = ("_schema", "_values")
+
+    def __init__(self, schema: Schema, values: dict[bytes, bytes]) -> None:
+        self._schema = schema
+        self._values = values
+
+    def extract(self, field: Field) -> list[Any] | None:
+        """Return the values to index, or None if the field is missing."""
+        value = self._values.get(field.identifier)
+        return None if value is None else [value]
+
+    def load(self, name: bytes) -> bytes | None:
+        """Return the value of a field of the schema or of the hash, or None."""
+        field = self._schema.fields.get(name)
+        return self._values.get(name if field is None else field.identifier)
+
+    def load_all(self) -> dict[bytes, bytes]:
+        """Return the content, without the fields that only control indexing."""
+        schema = self._schema
+        if not (schema.language_field or schema.score_field or schema.payload_field):
+            return self._values
+        special = {schema.language_field, schema.score_field, schema.payload_field}
+        hidden = special - {b"", *schema.fields}
+        return {name: value for name, value in self._values.items() if name not in hidden}
+
+
+class JsonSource:
+    """A JSON document, which is parsed only if a part of it is needed."""
+
+    __slots__ = ("_document", "_schema", "_tree")
+
+    def __init__(self, schema: Schema, document: Any) -> None:
+        self._schema = schema
+        self._document = document
+        self._tree: Any = None
+
+    def _parse(self) -> Any:
+        if self._tree is None:
+            self._tree = to_tree(self._document)
+        return self._tree
+
+    def extract(self, field: Field) -> list[Any] | None:
+        """Return the values to index, without nulls, or None if the path matches nothing."""
+        assert field.path is not None
+        values: list[Any] = field.path.find_values(self._parse())
+        if not values:
+            return None
+        if len(values) == 1 and type(values[0]) is list and field.vector is None:
+            values = values[0]
+        return [value for value in values if value is not None]
+
+    def load(self, name: bytes) -> bytes | None:
+        """Return the first value of a field or a JSONPath: a string as it is, others as JSON."""
+        if name == ROOT:
+            return to_text(self._document)
+        values = self._find(name)
+        if not values or values[0] is None:
+            return None
+        value = values[0]
+        if isinstance(value, str):
+            return value.encode()
+        if isinstance(value, bool):
+            return b"%d" % value
+        return serialize(value).removesuffix(b".0")
+
+    def is_number(self, name: bytes) -> bool:
+        """Return whether the value that :meth:`load` has found is a JSON number."""
+        return name != ROOT and type(self._find(name)[0]) in (int, float)
+
+    def _find(self, name: bytes) -> list[Any]:
+        field = self._schema.fields.get(name)
+        if field is not None and field.path is not None:
+            return field.path.find_values(self._parse())
+        if not name.startswith(ROOT):
+            return []
+        try:
+            path = compile_path(name)
+        except ReplyError:
+            return []  # to Redis, an invalid path is a missing field
+        return path.find_values(self._parse())
+
+    def load_all(self) -> dict[bytes, bytes]:
+        """Return the text of the document, under the name ``$``."""
+        return {ROOT: to_text(self._document)}
+
+
+Source: TypeAlias = HashSource | JsonSource
+
+
+def read_source(db: DatabaseView, schema: Schema, key: bytes) -> Source | None:
+    """Return a key's content, or None unless it has the schema's type. It may have expired."""
+    if schema.is_json:
+        document = db.get(key, DOCUMENT)
+        return None if document is None else JsonSource(schema, document)
+    values = db.get_hash(key)
+    return None if values is None else HashSource(schema, values)

@@ -1,0 +1,91 @@
+"""A segment with an HNSW graph. faiss cannot delete, so a deleted row stays as a tombstone."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import faiss
+import numpy as np
+from numpy.typing import NDArray
+
+from sentrio.node.modules.search.vectors.options import Floats, VectorOptions
+from sentrio.node.modules.search.vectors.probe import Probe
+from sentrio.node.modules.search.vectors.segment import Neighbors, Segment, estimate_scan_ns
+
+# faiss doubles its arrays in one step, and each insertion takes some time for every existing row.
+# Smaller graphs would shorten both pauses, but a query has to search each graph.
+MAX_GRAPH_ROWS: Final = 1 << 17
+MAX_GRAPH_ELEMENTS: Final = 1 << 26
+TOMBSTONE: Final = -1
+FIRST_RANGE_COUNT: Final = 32
+ROWS_PER_CANDIDATE: Final = 24  # a scan of so many rows takes about as long as one unit of `ef`
+
+
+class GraphSegment(Segment):
+    """Searches its graph, or scans if that is cheaper or the graph yields too few documents."""
+
+    def __init__(self, options: VectorOptions) -> None:
+        fitting = MAX_GRAPH_ELEMENTS // (options.dimensions + 2 * options.m)
+        super().__init__(options, min(MAX_GRAPH_ROWS, 1 << fitting.bit_length() - 1))
+        faiss.omp_set_num_threads(1)  # OpenMP's threads would be missing in a forked child
+        metric = faiss.METRIC_L2 if options.metric == b"L2" else faiss.METRIC_INNER_PRODUCT
+        self._graph: Any = faiss.IndexHNSWFlat(options.dimensions, options.m, metric)
+        self._graph.hnsw.efConstruction = max(options.ef_construction, options.m)
+        self._storage: Any = faiss.downcast_index(self._graph.storage)
+        self._unfiltered = faiss.SearchParametersHNSW()
+        self._is_rounded = options.dtype is not np.float32
+
+    def _store(self, vector: Floats) -> None:
+        self._graph.add(vector.astype(np.float32)[None])
+        if self._is_rounded:
+            super()._store(vector)
+        else:
+            # A view of faiss's own copy, which is valid until the next insertion.
+            elements = faiss.rev_swig_ptr(self._storage.get_xb(), (self.size + 1) * len(vector))
+            self._matrix = elements.reshape(-1, len(vector))
+
+    def _delete(self, row: int) -> None:
+        self._docs[row] = TOMBSTONE
+        self.live -= 1
+
+    def search(self, probe: Probe) -> Neighbors:
+        eligible = self._find_eligible(probe)
+        available = self.size if eligible is None else int(np.count_nonzero(eligible))
+        count = probe.count if probe.radius is None else FIRST_RANGE_COUNT
+        while available and not probe.is_exact:
+            # faiss also counts the candidates that are not eligible.
+            ef = max(probe.ef, count) * self.size // available
+            if ef * ROWS_PER_CANDIDATE >= available:
+                break
+            probe.charge(estimate_scan_ns(self._options, ef * ROWS_PER_CANDIDATE))
+            distances, docs = self._traverse(probe, count, ef, eligible)
+            if probe.radius is None:
+                if len(set(docs)) >= probe.count:
+                    return list(zip(distances, docs, strict=True))
+            elif docs and distances[-1] > probe.radius * (1 + probe.epsilon):
+                return [
+                    each for each in zip(distances, docs, strict=True) if each[0] <= probe.radius
+                ]
+            count *= 4
+        return self._scan(probe, eligible)
+
+    def _traverse(
+        self, probe: Probe, count: int, ef: int, eligible: NDArray[np.bool_] | None
+    ) -> tuple[list[float], list[int]]:
+        """Return the distances and the documents of up to ``count`` rows, closest first."""
+        parameters = self._unfiltered
+        if eligible is not None:
+            bitmap = np.packbits(eligible, bitorder="little")
+            # These forms keep their arguments alive, but faiss's type stubs lack them.
+            selector = faiss.IDSelectorBitmap(bitmap)  # type: ignore[call-arg, arg-type]
+            parameters = faiss.SearchParametersHNSW(sel=selector)  # type: ignore[call-arg]
+        parameters.efSearch = ef
+        query = probe.vector.astype(np.float32, copy=False)
+        scores, rows = np.empty(count, np.float32), np.empty(count, np.int64)
+        # `search` would check and convert these arrays again.
+        pointer = faiss.swig_ptr
+        self._graph.search_c(1, pointer(query), count, pointer(scores), pointer(rows), parameters)
+        if rows[-1] < 0:
+            rows = rows[rows >= 0]
+        # faiss rounds differently, and a distance must not change when its vector enters a graph.
+        return probe.measure(self._matrix.take(rows, 0)).tolist(), self._docs.take(rows).tolist()

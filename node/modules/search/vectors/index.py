@@ -1,0 +1,188 @@
+"""The vectors of one field."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+import numpy as np
+from numpy.typing import NDArray
+from pyroaring import BitMap
+
+from sentrio.node.module_api import ReplyError
+from sentrio.node.modules.search.fields.columns import to_ids
+from sentrio.node.modules.search.vectors.options import Floats, VectorOptions
+from sentrio.node.modules.search.vectors.probe import Probe, prepare
+from sentrio.node.modules.search.vectors.segment import (
+    FlatSegment,
+    Neighbors,
+    Segment,
+    estimate_scan_ns,
+)
+
+MIN_GRAPH_SCAN_NS: Final = 400_000  # an index that is scanned faster than this needs no graph
+MIN_LIVE_FRACTION: Final = 2 / 3  # a graph with more tombstones is rebuilt
+MASK_NS: Final = 5
+ROW_BYTES: Final = 8
+NODE_BYTES: Final = 16
+LINK_BYTES: Final = 4
+
+
+class VectorIndex:
+    """A FLAT or HNSW index.
+
+    A new vector enters a flat segment, where it can be found at once. With HNSW, :meth:`work` later
+    moves it to a graph. It empties graphs that have too many tombstones in the same way.
+    """
+
+    def __init__(self, options: VectorOptions) -> None:
+        self._options = options
+        # No segment is empty.
+        self._flat: list[Segment] = []
+        self._graphs: list[Segment] = []
+        self._outliers: list[Segment] = []  # vectors that no graph can handle
+        self._count = 0
+        self._max_doc = 0
+        self._vector_bytes = _measure_vector(options)
+
+    @property
+    def memory(self) -> int:
+        """The bytes of the live vectors. Eviction relies on each removal lowering this at once."""
+        return self._count * self._vector_bytes
+
+    @np.errstate(all="ignore")
+    def add(self, doc: int, vectors: list[Floats]) -> None:
+        """Add the vectors of a document."""
+        self._max_doc = max(self._max_doc, doc)
+        self._count += len(vectors)
+        for vector in vectors:
+            vector, is_regular = prepare(vector, self._options.metric)
+            segments = self._flat if is_regular else self._outliers
+            self._find_room(segments, FlatSegment).add(doc, vector)
+
+    def remove(self, doc: int) -> None:
+        """Remove the vectors of a document, if it has any."""
+        for segments in (self._flat, self._graphs, self._outliers):
+            for segment in [each for each in segments if doc in each.members]:
+                before = segment.live
+                segment.remove(doc)
+                self._count -= before - segment.live
+                if not segment.live:
+                    segments.remove(segment)
+
+    def _find_room(
+        self, segments: list[Segment], make: Callable[[VectorOptions], Segment]
+    ) -> Segment:
+        for segment in reversed(segments):
+            if segment.size < segment.capacity and not _is_sparse(segment):
+                return segment
+        segments.append(make(self._options))
+        return segments[-1]
+
+    # Background work.
+
+    @property
+    def backlog(self) -> int:
+        """The number of vectors that are waiting to enter a graph."""
+        return sum(segment.live for segment in self._list_sources())
+
+    @property
+    def needs_work(self) -> bool:
+        return bool(self._list_sources())
+
+    def _list_sources(self) -> list[Segment]:
+        options = self._options
+        if options.algorithm == b"FLAT":
+            return []
+        is_large = estimate_scan_ns(options, self._count) >= MIN_GRAPH_SCAN_NS
+        return [*filter(_is_sparse, self._graphs), *(self._flat if is_large else [])]
+
+    def work(self) -> None:
+        """Move one vector of the backlog to a graph."""
+        # Most indexes are too small for a graph, and save the time and memory of importing faiss.
+        from sentrio.node.modules.search.vectors.graph import GraphSegment
+
+        source = self._list_sources()[0]
+        self._find_room(self._graphs, GraphSegment).add(*source.pop())
+        if not source.live:
+            (self._flat if isinstance(source, FlatSegment) else self._graphs).remove(source)
+
+    # Queries.
+
+    @np.errstate(all="ignore")
+    def search(
+        self,
+        blob: bytes,
+        allowed: BitMap | None,
+        attributes: Mapping[str, bytes],
+        charge: Callable[[int], None],
+        *,
+        count: int | None = None,
+        radius: float | None = None,
+    ) -> dict[int, float]:
+        """Return the distances of the ``count`` nearest documents, or of those within ``radius``.
+
+        The closest comes first. ``charge`` receives the estimated nanoseconds before each part of
+        the work, and may raise an exception to end it. Raises ReplyError.
+        """
+        options = self._options
+        vector, is_regular = prepare(self._decode(blob), options.metric)
+        count = self._count if count is None else min(count, self._count)
+        if radius is not None:
+            radius = float(options.dtype(radius))  # as precise as the distances
+        mask = None if allowed is None else self._make_mask(allowed, charge)
+        probe = Probe(
+            options,
+            vector,
+            count,
+            radius,
+            mask,
+            charge,
+            not is_regular,
+            options.ef_runtime,
+            options.epsilon,
+        )
+        probe.apply(attributes)
+        neighbors: Neighbors = []
+        for segment in (*self._graphs, *self._flat, *self._outliers):
+            if count and (allowed is None or allowed.intersect(segment.members)):
+                neighbors += segment.search(probe)
+        return _keep_nearest(neighbors, count)
+
+    def _decode(self, blob: bytes) -> Floats:
+        try:
+            return self._options.from_blob(blob)
+        except ValueError:
+            raise ReplyError(
+                f"Error parsing vector similarity query: query vector blob size ({len(blob)}) "
+                f"does not match index's expected size ({self._options.blob_size})."
+            ) from None
+
+    def _make_mask(self, allowed: BitMap, charge: Callable[[int], None]) -> NDArray[np.bool_]:
+        charge(MASK_NS * len(allowed) + self._count)
+        mask = np.zeros(self._max_doc + 2, np.bool_)
+        mask.put(to_ids(allowed), True, mode="clip")
+        mask[-1] = False
+        return mask
+
+
+def _is_sparse(segment: Segment) -> bool:
+    return segment.live < segment.size * MIN_LIVE_FRACTION
+
+
+def _keep_nearest(neighbors: Neighbors, count: int) -> dict[int, float]:
+    nearest: dict[int, float] = {}
+    for distance, doc in sorted(neighbors):
+        nearest.setdefault(doc, distance)
+        if len(nearest) == count:
+            break
+    return nearest
+
+
+def _measure_vector(options: VectorOptions) -> int:
+    """Return the bytes that a vector takes once the background work is done."""
+    elements = options.dimensions * np.dtype(options.dtype).itemsize
+    if options.algorithm == b"FLAT":
+        return ROW_BYTES + elements
+    rounded_copy = elements // 2 if options.dtype is np.float64 else 0
+    return ROW_BYTES + elements + rounded_copy + NODE_BYTES + 2 * options.m * LINK_BYTES

@@ -1,0 +1,92 @@
+"""A query vector with its runtime attributes, and its distance from other vectors."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from math import inf, sqrt
+from typing import Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from sentrio.node.module_api import ReplyError, parse_float, parse_integer
+from sentrio.node.modules.search.vectors.options import Floats, VectorOptions
+
+# Distances between longer vectors could overflow in a graph, which computes in FLOAT32.
+MAX_GRAPH_NORM: Final = 1e18
+
+
+def prepare(vector: Floats, metric: bytes) -> tuple[Floats, bool]:
+    """Return a vector in the form that is compared, and whether a graph can handle it."""
+    wide = vector.astype(np.float64)
+    norm = sqrt(wide.dot(wide))
+    if metric == b"COSINE" and 0 < norm < inf:
+        return (wide / norm).astype(vector.dtype), True
+    return vector, norm < MAX_GRAPH_NORM
+
+
+@dataclass(slots=True)
+class Probe:
+    """A search for the ``count`` nearest documents, within ``radius`` if there is one."""
+
+    options: VectorOptions
+    vector: Floats
+    count: int
+    radius: float | None
+    allowed: NDArray[np.bool_] | None  # by document; the last element is False
+    charge: Callable[[int], None]  # receives the estimated nanoseconds before each part of the work
+    is_exact: bool
+    ef: int
+    epsilon: float
+
+    def measure(self, matrix: Floats) -> Floats:
+        """Return the distance to each row. One that is undefined counts as infinite."""
+        # Unlike a matrix product, vecdot rounds a row's result the same way in any position.
+        if self.options.metric == b"L2":
+            differences = matrix - self.vector
+            distances: Floats = np.vecdot(differences, differences)
+        else:
+            distances = 1 - np.vecdot(matrix, self.vector)
+        np.fmin(distances, inf, distances)  # replaces NaN
+        return distances
+
+    def apply(self, attributes: Mapping[str, bytes]) -> None:
+        """Apply runtime attributes, whose names are in lower case. Raises ReplyError."""
+        is_graph, is_knn = self.options.algorithm == b"HNSW", self.radius is None
+        for name, value in attributes.items():
+            if name == "ef_runtime" and is_graph and is_knn:
+                self.ef = int(_require_positive(parse_integer(value)))
+            elif name == "epsilon" and is_knn:
+                raise _reject("range query attributes were sent for a non-range query")
+            elif name == "epsilon" and is_graph:
+                self.epsilon = _require_positive(parse_float(value))
+            elif name == "hybrid_policy" and is_knn:
+                self._apply_policy(value.lower(), attributes)
+            # The last two only save time in Redis. Here their results are never less exact.
+            elif name == "batch_size" and is_knn:
+                _require_positive(parse_integer(value))
+            elif name == "shard_k_ratio" and is_knn:
+                _require_positive(parse_float(value), 1)
+            else:
+                raise _reject(f"Invalid option {name.upper()}")
+
+    def _apply_policy(self, policy: bytes, attributes: Mapping[str, bytes]) -> None:
+        if policy == b"adhoc_bf":
+            if "batch_size" in attributes:
+                raise _reject("'batch size' is irrelevant for 'ADHOC_BF' policy")
+            if "ef_runtime" in attributes:
+                raise _reject("'EF_RUNTIME' is irrelevant for 'ADHOC_BF' policy")
+            self.is_exact = True
+        elif policy != b"batches":
+            raise _reject("invalid hybrid policy was given")
+
+
+def _require_positive(number: float | None, maximum: float = inf) -> float:
+    if number is None or not 0 < number <= maximum:
+        raise _reject("Invalid value was given")
+    return number
+
+
+def _reject(reason: str) -> ReplyError:
+    return ReplyError(f"Error parsing vector similarity parameters: {reason}")

@@ -1,0 +1,132 @@
+"""A bounded number of vectors in the rows of a matrix, and the exact search of them."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from typing import Any, Final, TypeAlias
+
+import numpy as np
+from numpy.typing import NDArray
+from pyroaring import BitMap
+
+from sentrio.node.modules.search.vectors.options import Floats, VectorOptions
+from sentrio.node.modules.search.vectors.probe import Probe
+
+Neighbors: TypeAlias = list[tuple[float, int]]
+"""Distances and documents."""
+
+MAX_FLAT_ELEMENTS: Final = 1 << 20
+MAX_FLAT_ROWS: Final = 1 << 14
+CHUNK_ELEMENTS: Final = 1 << 16  # so that the temporary arrays of a scan stay in the cache
+NEIGHBOR_NS: Final = 1000
+
+
+def estimate_scan_ns(options: VectorOptions, rows: int) -> int:
+    """Return the approximate time of an exact search."""
+    return rows * (30 + options.dimensions // 2)
+
+
+def put_row(array: NDArray[Any], row: int, value: object) -> NDArray[Any]:
+    """Set a row, which may be just past the end. Return the array, or its larger successor."""
+    if row == len(array):
+        old, array = array, np.empty((2 * row or 1, *array.shape[1:]), array.dtype)
+        array[:row] = old
+    array[row] = value
+    return array
+
+
+class Segment(ABC):
+    """Vectors and their documents.
+
+    size      the number of rows in use
+    live      how many of them have not been deleted
+    members   all documents that have a row, and perhaps some whose rows have moved on
+    """
+
+    def __init__(self, options: VectorOptions, capacity: int) -> None:
+        self.size = self.live = 0
+        self.capacity = capacity
+        self.members = BitMap()
+        self._options = options
+        self._docs: NDArray[np.int32] = np.empty(0, np.int32)
+        self._matrix: Floats = np.empty((0, options.dimensions), options.dtype)
+        self._has_repeats = False  # whether a document has had several rows
+
+    def add(self, doc: int, vector: Floats) -> None:
+        """Append a row."""
+        self._store(vector)
+        self._docs = put_row(self._docs, self.size, doc)
+        self._has_repeats |= doc in self.members
+        self.members.add(doc)
+        self.size += 1
+        self.live += 1
+
+    def remove(self, doc: int) -> None:
+        """Delete the rows of a member."""
+        self.members.remove(doc)
+        for row in reversed(np.flatnonzero(self._docs[: self.size] == doc).tolist()):
+            self._delete(row)
+
+    def pop(self) -> tuple[int, Floats]:
+        """Delete any row, and return its document and its vector."""
+        row = int(self._docs[: self.size].argmax())
+        popped = self._docs.item(row), self._matrix[row].copy()
+        self._delete(row)
+        return popped
+
+    @abstractmethod
+    def search(self, probe: Probe) -> Neighbors:
+        """Return the nearest documents. They may repeat, and be more than the probe asks for."""
+
+    @abstractmethod
+    def _delete(self, row: int) -> None:
+        """Delete a row, without moving those before it."""
+
+    def _store(self, vector: Floats) -> None:
+        self._matrix = put_row(self._matrix, self.size, vector)
+
+    def _find_eligible(self, probe: Probe) -> NDArray[np.bool_] | None:
+        """Return a mask of the rows that a probe may find, or None for all."""
+        if probe.allowed is not None:
+            return probe.allowed.take(self._docs[: self.size])
+        return None if self.live == self.size else self._docs[: self.size] >= 0
+
+    def _scan(self, probe: Probe, eligible: NDArray[np.bool_] | None) -> Neighbors:
+        rows = np.arange(self.size) if eligible is None else np.flatnonzero(eligible)
+        probe.charge(estimate_scan_ns(self._options, len(rows)))
+        matrix, distances = self._matrix[: self.size], np.empty(len(rows))
+        step = CHUNK_ELEMENTS // self._options.dimensions
+        for start in range(0, len(rows), step):
+            chunk = slice(start, start + step)
+            distances[chunk] = probe.measure(matrix[chunk if eligible is None else rows[chunk]])
+        return self._select(probe, distances, self._docs[rows])
+
+    def _select(self, probe: Probe, distances: Floats, docs: NDArray[np.int32]) -> Neighbors:
+        bound = probe.radius
+        if bound is None and probe.count < len(docs) and not self._has_repeats:
+            bound = np.partition(distances, probe.count)[probe.count]
+        if bound is not None:
+            is_near = distances <= bound
+            distances, docs = distances[is_near], docs[is_near]
+        probe.charge(NEIGHBOR_NS * len(docs))
+        order = np.lexsort((docs, distances))
+        if self._has_repeats:
+            order = order[np.sort(np.unique(docs[order], return_index=True)[1])]
+        order = order[: probe.count]
+        return list(zip(distances[order].tolist(), docs[order].tolist(), strict=True))
+
+
+class FlatSegment(Segment):
+    """A segment without gaps: the last row takes the place of a deleted one."""
+
+    def __init__(self, options: VectorOptions) -> None:
+        super().__init__(options, min(MAX_FLAT_ROWS, MAX_FLAT_ELEMENTS // options.dimensions))
+
+    def search(self, probe: Probe) -> Neighbors:
+        return self._scan(probe, self._find_eligible(probe))
+
+    def _delete(self, row: int) -> None:
+        last = self.size = self.live = self.size - 1
+        self._docs[row], self._matrix[row] = self._docs[last], self._matrix[last]
+        if last < len(self._docs) // 4:
+            self._docs, self._matrix = self._docs[:last].copy(), self._matrix[:last].copy()

@@ -1,0 +1,61 @@
+"""Aggregations on a real cluster give the replies of a single server, and stall no client."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from sentrio.testing import Cluster
+from tests.inprocess import LocalServer
+from tests.products import PRODUCTS, QUERIES, list_setup, to_words
+from tests.wire import OK, Client, Error
+
+SLOW_STEPS = f"APPLY {'+'.join(['sqrt(@n)'] * 200)} AS x " * 2
+
+
+@pytest.fixture(scope="module")
+def shop() -> Iterator[Cluster]:
+    with Cluster(shards=2, replicas=0) as cluster:
+        with Client(cluster.router) as client:
+            client.send_all(list_setup())
+        yield cluster
+
+
+def test_replies_equal_those_of_a_single_server(shop: Cluster) -> None:
+    with LocalServer() as server, Client(shop.router) as router:
+        single = server.connect()
+        for request in list_setup():
+            single(*request)
+        for query in QUERIES:
+            words = to_words(f"{query} TIMEOUT 0")
+            replies: list[Any] = [router(*words), single(*words)]
+            end = -1 if "HYBRID" in query else None  # without the execution time
+            assert replies[0][:end] == replies[1][:end], query
+
+
+def test_any_node_can_read_and_delete_a_cursor(shop: Cluster) -> None:
+    request = to_words("FT.AGGREGATE shop * SORTBY 1 @n WITHCURSOR COUNT 1 TIMEOUT 0")
+    with Client(shop.masters[0]) as first, Client(shop.masters[1]) as second:
+        reply: Any = first(*request)
+        cursor = reply[1]
+        for n, client in enumerate((second, first, second), 1):
+            page = [len(PRODUCTS), [b"n", b"%d" % n]]
+            assert client("FT.CURSOR", "READ", "shop", cursor) == [page, cursor]
+        assert second("FT.CURSOR", "DEL", "shop", cursor) == OK
+        assert isinstance(first("FT.CURSOR", "READ", "shop", cursor), Error)
+
+
+@pytest.mark.parametrize("before", ["", "GROUPBY 1 @n"], ids=["on the shards", "in the merge"])
+def test_slow_steps_time_out_and_stall_no_client(shop: Cluster, before: str) -> None:
+    request = to_words(f"FT.AGGREGATE shop * {before} {SLOW_STEPS} GROUPBY 0 TIMEOUT")
+    with Client(shop.masters[0]) as slow, Client(shop.masters[0]) as other:
+        assert slow(*request, 20) == Error(b"Timeout limit was reached")
+        slow.send(*request, 0)
+        served = 0
+        while not slow.has_input():
+            other("PING")
+            served += 1
+        assert slow.read() == [1, []]
+        assert served > 20

@@ -1,1 +1,0 @@
-"""A data type in plain Python: the example of CONTRIBUTING.md, which must show the same text."""

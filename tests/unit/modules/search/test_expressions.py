@@ -1,0 +1,98 @@
+"""The language of APPLY and FILTER."""
+
+from __future__ import annotations
+
+import random
+from contextlib import suppress
+from math import inf
+
+import pytest
+
+from sentrio.node.module_api import ReplyError
+from sentrio.node.modules.search.expressions import compile_expression
+from sentrio.node.modules.search.expressions.operations import _OPERATORS, _SIGNATURES
+from sentrio.node.modules.search.expressions.values import Value
+
+ROW: dict[bytes, Value] = {b"n": 7.0, b"s": b"Hello", b"t": 1517417144.0, b"a": (b"x", 1.0)}
+VALUES = {
+    "1 + 2 * 3 - 4 / 2": 5,
+    "2 ^ 3 ^ 2": 512,
+    "@n-1 - -1": 7,
+    "-7 % 4": -3,
+    "-1 / 0": -inf,
+    "10 ^ 999": inf,
+    "'2' * $p": 6,
+    "1 || 0 && 0": 1,
+    "0 && @missing": 0,
+    "!(@n >= 8) && !''": 1,
+    "'10' < '9' && '10' > 9 && NULL < -inf": 1,
+    "@s != 1": 1,
+    "case(exists(@missing), @missing, 'it\\'s')": b"it's",
+    "floor(log2(9)) + CEIL(sqrt(2)) + abs(-1) + exp(log(1))": 7,
+    "format('%s %s%% %s', upper(@s), 1 / 3, lower(1))": b"HELLO 0.333333333333% (null)",
+    "substr(@s, -4, 2)": b"el",
+    "contains('aaaa', 'aa') + contains(@s, '')": 9,
+    "startswith(@s, 'He') + strlen(to_str(@n)) + to_number('1e1')": 12,
+    "split('a, b;;c', ',;')": (b"a", b"b", b"c"),
+    "timefmt(@t)": b"2018-01-31T16:45:44Z",
+    "parsetime(timefmt(@t), '%FT%TZ') - @t": 0,
+    "timefmt(month(@t))": b"2018-01-01T00:00:00Z",
+    "minute(@t) - hour(@t)": 45 * 60,
+    "format('%s %s %s', dayofweek(@t), dayofyear(@t), monthofyear(@t))": b"3 30 0",
+    "year(-1)": None,
+    "floor(geodistance('13.361389,38.115556', 15.087269, 37.502669))": 166274,
+}
+ERRORS = {
+    "": "Syntax error at offset 0",
+    "1 2": "Syntax error at offset 2",
+    "n": "Unknown symbol 'n'",
+    "f(1)": "Unknown function name 'f'",
+    "abs()": "number of arguments",
+    "$q": "No such parameter",
+    "@missing": "consider using EXISTS",
+    "@s + 1": "Could not convert",
+    "format('%s')": "Not enough arguments",
+    "matched_terms()": "MATCHED_TERMS is not supported",
+    "(" * 100: "nested",
+    "1+" * 600: "tokens",
+    f"contains('{'a' * 2000}', '{'a' * 1000}')": "Too many occurrences",
+}
+
+
+def evaluate(text: str) -> Value:
+    return compile_expression(text.encode(), {b"p": b"3"}).evaluate(ROW)
+
+
+@pytest.mark.parametrize("text", VALUES)
+def test_values(text: str) -> None:
+    assert evaluate(text) == VALUES[text]
+
+
+@pytest.mark.parametrize("text", ERRORS, ids=list(ERRORS.values()))
+def test_errors(text: str) -> None:
+    with pytest.raises(ReplyError, match=ERRORS[text]):
+        evaluate(text)
+
+
+def make_expression(rng: random.Random, depth: int) -> str:
+    if depth == 0 or rng.random() < 0.3:
+        atoms = (
+            "@n @s @t @a @x $p NULL 0 -1.5 1e308 -inf (0/0) '' '%s' '%Y%Y' '%' '1,2' 'é\0' -6e10"
+        )
+        return rng.choice(atoms.split())
+    operands = [make_expression(rng, depth - 1) for _ in range(rng.choice([1, 1, 2, 2, 3]))]
+    if rng.random() < 0.3:
+        return rng.choice(list(_OPERATORS)).decode().join(operands)
+    return f"{rng.choice(list(_SIGNATURES)).decode()}({','.join(operands)})"
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("count", [5000, pytest.param(200_000, marks=pytest.mark.long)])
+def test_any_text_gives_a_value_or_an_error(count: int) -> None:
+    rng = random.Random(count)
+    for _ in range(count):
+        text = make_expression(rng, rng.randint(1, 3))
+        at = rng.randrange(len(text))
+        for variant in (text, text[:at] + chr(rng.randrange(130)) + text[at + 1 :]):
+            with suppress(ReplyError):
+                assert isinstance(evaluate(variant), bytes | float | tuple | None)

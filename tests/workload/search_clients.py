@@ -1,0 +1,96 @@
+"""Clients that change documents, query them, and create and drop indexes."""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import Final
+
+from sentrio.node.client.codec import Reply, Word
+from sentrio.node.client.errors import ErrorReply
+from tests.workload.clients import REFUSALS, Client, Link
+from tests.workload.deployment import TAGS
+from tests.workload.platform import Broken
+
+KINDS: Final = (b"HASH", b"JSON")  # each is also the name of its index, and a part of its keys
+MAX_PRICE: Final = 9
+ALL_NAMES: Final[tuple[Word, ...]] = ("NOCONTENT", "LIMIT", 0, 10_000, "TIMEOUT", 0)
+
+
+def make_definition(name: bytes, kind: bytes) -> list[Word]:
+    """Return the request that creates an index of the documents of one kind."""
+    prefixes = [tag + kind for tag in TAGS]
+    field = ("$.price" if kind == b"JSON" else "price", "AS", "price", "NUMERIC")
+    return ["FT.CREATE", name, "ON", kind, "PREFIX", len(prefixes), *prefixes, "SCHEMA", *field]
+
+
+def make_query(index: bytes, min_price: int) -> list[Word]:
+    """Return the request for the documents that cost at least so much."""
+    return ["FT.SEARCH", index, f"@price:[{min_price} +inf]", *ALL_NAMES]
+
+
+def read_hits(reply: Reply) -> set[bytes]:
+    """Return the keys in a reply to FT.SEARCH. Raises Broken if one is counted twice."""
+    total, *keys = reply
+    if not total == len(keys) == len(set(keys)):
+        raise Broken(f"a query finds {total} documents: {sorted(keys)}")
+    return set(keys)
+
+
+class SearchClient(Client):
+    """The only writer of its documents, so it knows what its queries should find."""
+
+    @cached_property
+    def surprises(self) -> list[str]:
+        """Results that contradict acknowledged writes. Only some deployments rule them out."""
+        return []
+
+    @cached_property
+    def _prices(self) -> dict[bytes, int]:
+        """By key; -1: deleted. A key leaves for good with its first unacknowledged write."""
+        return {}
+
+    queries = 0  # that have been answered
+
+    async def act(self) -> None:
+        actions = (self._write_document, self._query, self._change_indexes)
+        (action,) = self._draw.choices(actions, (10, 8, 1))
+        await self._attempt(action, self._draw.choice(TAGS))
+
+    async def _write_document(self, link: Link, tag: bytes) -> None:
+        kind, price = self._draw.choice(KINDS), self._draw.randint(-1, MAX_PRICE)
+        self._serial += 1
+        new = b"%b%b:%b:%d" % (tag, kind, self.name.encode(), self._serial)
+        key = self._draw.choice([new, *(k for k in self._prices if k.startswith(tag + kind))])
+        request: tuple[Word, ...] = ("HSET", key, "price", price)
+        if price < 0:
+            request = ("DEL", key)
+        elif kind == b"JSON":
+            request = ("JSON.SET", key, "$", f'{{"price":{price}}}')
+        old = self._prices.pop(key, -1)
+        (reply,) = await self._exchange(link, tag, [request])
+        if not isinstance(reply, ErrorReply):
+            self._prices[key] = price
+        elif reply.text.startswith(REFUSALS):
+            self._prices[key] = old
+
+    async def _query(self, link: Link, tag: bytes) -> None:
+        kind, min_price = self._draw.choice(KINDS), self._draw.randint(0, MAX_PRICE // 2)
+        (reply,) = await self._exchange(link, tag, [make_query(kind, min_price)])
+        if isinstance(reply, ErrorReply):
+            # A replica that has restarted empty knows no index.
+            if self._router is not None and not reply.text.startswith((*REFUSALS, "UNCONFIRMED")):
+                self.surprises.append(f"{self.name} gets {reply.text}")
+            return
+        self.queries += 1
+        hits = read_hits(reply)
+        for key, price in self._prices.items():
+            if (key in hits) != (kind in key and price >= min_price):
+                fault = f"{'finds' if key in hits else 'misses'} {key!r}, which costs {price}"
+                self.surprises.append(f"a query from {min_price} at {link.host} {fault}")
+                self._deployment.platform.note(self.name, self.surprises[-1])
+
+    async def _change_indexes(self, link: Link, tag: bytes) -> None:
+        kind = self._draw.choice(KINDS)
+        name = kind + b":extra"
+        requests: list[list[Word]] = [make_definition(name, kind), ["FT.DROPINDEX", name]]
+        await self._exchange(link, tag, [self._draw.choice(requests)])

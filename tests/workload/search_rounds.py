@@ -1,0 +1,123 @@
+"""A run of the workload with search indexes.
+
+- No query ever counts a document twice.
+- In a cluster with synchronous replication, each query agrees with all acknowledged writes.
+- After a round, all nodes have the same indexes, and a query to any node or router finds what a
+  scan of the masters does. One index has all hashes, whatever the other clients do to them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from sentrio.node.client.codec import Word
+from tests.workload.clients import Client
+from tests.workload.deployment import Cluster, NotYet
+from tests.workload.faults import Round
+from tests.workload.platform import Broken, Process
+from tests.workload.rounds import CLIENTS, Workload
+from tests.workload.search_clients import (
+    ALL_NAMES,
+    KINDS,
+    MAX_PRICE,
+    SearchClient,
+    make_definition,
+    make_query,
+    read_hits,
+)
+from tests.workload.sync_rounds import SyncWorkload
+
+ALL_HASHES: Final = b"hashes"
+DEFINITIONS: Final[dict[bytes, list[Word]]] = {
+    ALL_HASHES: ["FT.CREATE", ALL_HASHES, "SCHEMA", "a", "TAG", "b", "TEXT"],
+    **{kind: make_definition(kind, kind) for kind in KINDS},
+}
+MIN_PRICE: Final = MAX_PRICE // 2
+
+
+class SearchWorkload(Workload):
+    """One run, with asynchronous replication."""
+
+    def _is_linearizable(self) -> bool:
+        """Return whether all queries of the next round are answered by up-to-date masters."""
+        return False
+
+    async def _run_round(self, round: Round, clients: Sequence[Client]) -> None:
+        deployment = self._deployment
+        searchers = [self._make_searcher(number, *each) for number, each in enumerate(CLIENTS)]
+        is_linearizable, losses = self._is_linearizable(), self.counts["losses reported"]
+        try:
+            await super()._run_round(round, [*clients, *searchers])
+        finally:
+            for searcher in searchers:
+                await searcher.close()
+        if self.counts["losses reported"] > losses:
+            await deployment.insist(self._create_indexes)
+        elif is_linearizable:
+            for surprise in (each for searcher in searchers for each in searcher.surprises):
+                raise Broken(surprise)
+        self.counts["queries"] += sum(searcher.queries for searcher in searchers)
+        await deployment.insist(self._compare_indexes)
+
+    def _make_searcher(self, number: int, is_routed: bool, timeouts: float) -> SearchClient:
+        name = f"search{self.counts['rounds']}-{number}"
+        common = (self._deployment, self._ledger, self._requests)
+        timeout = timeouts * self._platform.timeout
+        return SearchClient(name, *common, is_routed=is_routed, timeout=timeout)
+
+    async def _check(self) -> None:
+        if not self.counts["rounds"]:
+            await self._deployment.insist(self._create_indexes)
+        await super()._check()
+
+    async def _let_voter_write(self) -> None:
+        """Let the master without replicas store definitions. A fault may undo this."""
+        if isinstance(cluster := self._deployment, Cluster):
+            settings = ("min-replicas-to-write", 0, "min-sync-replicas", 0, "appendonly", "yes")
+            await cluster.call(cluster.voter, "CONFIG", "SET", *settings)
+
+    async def _create_indexes(self) -> None:
+        await self._let_voter_write()
+        call, master = self._deployment.call, self._deployment.masters[0]
+        for name in sorted(DEFINITIONS.keys() - await call(master, "FT._LIST")):
+            await call(master, *DEFINITIONS[name])
+
+    async def _compare_indexes(self) -> None:
+        """Raise NotYet unless all indexes agree with the data. Keys may still be expiring."""
+        deployment = self._deployment
+        await deployment.check_health()
+        await self._let_voter_write()
+        expected: dict[bytes, set[bytes]] = {name: set() for name in DEFINITIONS}
+        for master in deployment.masters:
+            await self._scan(master, expected)
+        names = {*DEFINITIONS, *await deployment.call(deployment.masters[0], "FT._LIST")}
+        for server in (*deployment.nodes, *deployment.routers):
+            if (listed := set(await deployment.call(server, "FT._LIST"))) != names:
+                raise NotYet(f"{server.name} has the indexes {listed}, not {names}")
+            for name in sorted(names):
+                query = make_query(name, MIN_PRICE)
+                if name == ALL_HASHES:
+                    query = ["FT.SEARCH", name, "*", *ALL_NAMES]
+                hits = read_hits(await deployment.call(server, *query))
+                if wrong := hits ^ expected[name.partition(b":")[0]]:
+                    raise NotYet(f"at {server.name}, {name!r} and the data differ in {wrong}")
+                self.counts["indexes compared"] += 1
+
+    async def _scan(self, master: Process, found: dict[bytes, set[bytes]]) -> None:
+        """Add the master's keys that the query of each index should find."""
+        deployment = self._deployment
+        _, hashes = await deployment.call(master, "SCAN", 0, "TYPE", "hash", "COUNT", 1_000_000)
+        found[ALL_HASHES].update(hashes)
+        for kind, command in zip(KINDS, ("HGET", "JSON.GET"), strict=True):
+            keys = await deployment.call(master, "KEYS", b"{?}%b:*" % kind)
+            prices = await deployment.ask(master, *((command, key, "price") for key in keys))
+            pairs = zip(keys, prices, strict=True)
+            found[kind].update(key for key, price in pairs if int(price or 0) >= MIN_PRICE)
+
+
+class SyncSearchWorkload(SearchWorkload, SyncWorkload):
+    """One run, with synchronous replication."""
+
+    def _is_linearizable(self) -> bool:
+        return self._deployment.router is not None and self._deployment.is_switched_on
