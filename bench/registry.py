@@ -29,11 +29,15 @@ MODULES: Final = PUBLISHED | {
     "healing": "bench.healing",
     "idle": "bench.idle",
     "introspection": "bench.introspection",
+    "json": "bench.documents",
+    "module-api": "bench.module_api",
     "replication": "bench.replication",
     "scripts": "bench.scripts",
+    "search": "bench.search",
     "stalls": "bench.stalls",
     "tls": "bench.tls",
     "tracking": "bench.tracking",
+    "vectors": "bench.vectors",
 }
 
 

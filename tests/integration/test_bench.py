@@ -96,6 +96,8 @@ def test_a_quick_run_is_not_published() -> None:
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("name", ["sync-replication", long("publish")])
 def test_a_run_becomes_a_page(tmp_path: Path, name: str) -> None:
+    if name == "vectors":
+        pytest.importorskip("onnxruntime", reason="only `./run bench vectors` installs the model")
     run_quickly(tmp_path / "run.json", name)
     run = Run.load(tmp_path / "run.json")
     files = performance.write_files(run)
@@ -111,4 +113,6 @@ def test_a_run_becomes_a_page(tmp_path: Path, name: str) -> None:
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("name", [name for name in MODULES if name not in PUBLISHED])
 def test_an_unpublished_benchmark_works(tmp_path: Path, name: str) -> None:
+    if name == "vectors":
+        pytest.importorskip("onnxruntime", reason="only `./run bench vectors` installs the model")
     run_quickly(tmp_path / "run.json", name)
