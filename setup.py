@@ -213,8 +213,10 @@ SHORTCUTS = [
     "-DPyObject_Vectorcall=calls_call",
     "-DPyObject_VectorcallMethod=calls_call_method",
 ]
+NATIVE = Path("sentrio/node/native")
 COMMON = [
     *("-w", *DIRECT_CALLS, *SHORTCUTS, "-fno-asynchronous-unwind-tables"),
+    *(f"-I{NATIVE}", "-include", "core/trashcan.h"),
     "-ffp-contract=off",  # Distances must equal those of the interpreter on every processor.
 ]
 FAST = [*COMMON, "-O2"]
@@ -224,7 +226,6 @@ FAST_GCC = [*FAST, "-fno-tree-pre", "-fno-gcse"]
 MODERATE = [*COMMON, "-O1"]
 QUICK = [*COMMON, "-Og"]
 LIBRARY = "sentrio__mypyc"
-NATIVE = Path("sentrio/node/native")
 # Says why nothing was compiled, in the installed package.
 REASON = "sentrio/node/system/uncompiled.txt"
 
