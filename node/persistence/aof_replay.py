@@ -24,10 +24,11 @@ EXEC: Final = b"exec"
 class ReplayError(Exception):
     """A command that cannot be executed; ``offset`` is the position after it."""
 
-    def __init__(self, reason: str, offset: int) -> None:
+    def __init__(self, reason: str, offset: int, may_need_module: bool = False) -> None:
         super().__init__(reason)
         self.reason = reason
         self.offset = offset
+        self.may_need_module = may_need_module
 
 
 class AofReplay:
@@ -76,7 +77,7 @@ class AofReplay:
             command = engine.table.find_logged(argv)
             if type(command) is Error:
                 name = argv[0].decode(errors="backslashreplace")
-                raise ReplayError(f"Unknown command '{name}'", end)
+                raise ReplayError(f"Unknown command '{name}'", end, may_need_module=True)
             assert isinstance(command, Command)
             command_name = command.name
             if transaction is not None:
@@ -108,7 +109,9 @@ class AofReplay:
             if error.text == BAD_DATA or command.flags & MODULE:
                 # A module is missing or has changed. The next rewrite would drop the data for good.
                 text = b"The command '%b' has failed (%b)" % (command.name, error.text)
-                raise ReplayError(text.decode(errors="replace"), end) from None
+                raise ReplayError(
+                    text.decode(errors="replace"), end, error.text == BAD_DATA
+                ) from None
             engine.statistics.count_error(error.text)
             engine.log.warning(
                 "== CRITICAL == This server is sending an error to its AOF-loading-client: "

@@ -367,8 +367,10 @@ class Snapshots(Component):
         """After FLUSHALL: kill a background save, and replace the snapshot with an empty one.
 
         Otherwise the deleted data would return after a restart. Without save points, the snapshot
-        stays.
+        stays. So it does if the append-only file is being replayed, which may yet fail.
         """
+        if self._server.loading:
+            return
         if self._child.kind == KIND_SNAPSHOT:
             self._child.kill()
         if self._save_points:
