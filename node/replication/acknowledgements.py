@@ -144,9 +144,10 @@ class Acknowledgements(Component):
                 blocking.finish_counted(wait, wait.timeout_reply)
 
     def _count(self, condition: WaitCondition) -> int:
-        """Return how many replicas have acknowledged the position."""
+        """Return how many replicas have acknowledged the position, and applied all up to it."""
         return sum(
             replica.streaming
+            and not replica.has_diverged
             and (replica.logged if condition.needs_fsync else replica.offset) >= condition.position
             for replica in self._feed.replicas.values()
         )

@@ -114,6 +114,20 @@ def test_full_resync(server: ServerProcess) -> None:
     server.call("DEL", "replicated")
 
 
+def test_a_replica_without_the_module_does_not_count_for_wait() -> None:
+    with (
+        ServerProcess(NODE, *DIRECTIVES) as master,
+        ServerProcess(NODE, "--replicaof", master.host, str(master.port)) as replica,
+        Client(master) as client,
+    ):
+        replica.wait_until_synchronized()
+        client("LIMITER.ALLOW", "ada", 1)  # is replicated as built-in commands
+        assert client("WAIT", 1, 0) == 1
+        client("TALLY.ADD", "votes", "tea")
+        wait_until(lambda: replica.info()["slave_failed_commands"] == "1", "the failure")
+        assert client("WAIT", 1, 200) == 0
+
+
 def test_slot_moves() -> None:
     with Cluster.of([NODE] * 2, *DIRECTIVES) as cluster:
         first, second = cluster.form(1).nodes
@@ -146,12 +160,15 @@ def test_data_of_a_missing_module_stop_the_start(
     appendonly: str, request_words: str, name: str
 ) -> None:
     with ServerProcess(NODE, "--appendonly", appendonly, *LOAD_EXAMPLES) as server:
+        server.call("FLUSHALL")  # when it is replayed, it must not save an empty snapshot
         server.call(*request_words.split())
         server.call("SAVE")
         server.kill()
-        server.directives = ["--appendonly", appendonly]
-        with pytest.raises(StartFailed, match=name):
+        snapshot = (server.folder / "dump.rdb").read_bytes()
+        server.directives = ["--appendonly", appendonly, "--save", "3600 1"]
+        with pytest.raises(StartFailed, match=f"(?s){name}.*loadmodule"):
             server.start()
+        assert (server.folder / "dump.rdb").read_bytes() == snapshot
         server.directives += LOAD_EXAMPLES
         server.start()
         assert server.call("TYPE", "votes") == "tally-map"
