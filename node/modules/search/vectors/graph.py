@@ -35,6 +35,16 @@ class GraphSegment(Segment):
         self._unfiltered = faiss.SearchParametersHNSW()
         self._is_rounded = options.dtype is not np.float32
 
+    def accepts(self, vector: Floats) -> bool:
+        """Refuse a frequent vector. Its copies would link only to each other, and trap searches."""
+        count = self._options.m
+        if self.size < count:
+            return True
+        self._unfiltered.efSearch = count
+        query = vector.astype(np.float32)[None]
+        _, (rows,) = self._graph.search(query, count, params=self._unfiltered)
+        return bool(rows[-1] < 0 or (self._matrix.take(rows, 0) != vector).any())
+
     def _store(self, vector: Floats) -> None:
         self._graph.add(vector.astype(np.float32)[None])
         if self._is_rounded:

@@ -40,7 +40,7 @@ class VectorIndex:
         # No segment is empty.
         self._flat: list[Segment] = []
         self._graphs: list[Segment] = []
-        self._outliers: list[Segment] = []  # vectors that no graph can handle
+        self._outliers: list[Segment] = []  # vectors that no graph can handle, or accepts
         self._count = 0
         self._max_doc = 0
         self._vector_bytes = _measure_vector(options)
@@ -103,7 +103,11 @@ class VectorIndex:
         from sentrio.node.modules.search.vectors.graph import GraphSegment
 
         source = self._list_sources()[0]
-        self._find_room(self._graphs, GraphSegment).add(*source.pop())
+        doc, vector = source.pop()
+        segment = self._find_room(self._graphs, GraphSegment)
+        if not segment.accepts(vector):
+            segment = self._find_room(self._outliers, FlatSegment)
+        segment.add(doc, vector)
         if not source.live:
             (self._flat if isinstance(source, FlatSegment) else self._graphs).remove(source)
 

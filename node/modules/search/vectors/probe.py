@@ -21,8 +21,9 @@ def prepare(vector: Floats, metric: bytes) -> tuple[Floats, bool]:
     """Return a vector in the form that is compared, and whether a graph can handle it."""
     wide = vector.astype(np.float64)
     norm = sqrt(wide.dot(wide))
-    if metric == b"COSINE" and 0 < norm < inf:
-        return (wide / norm).astype(vector.dtype), True
+    if metric == b"COSINE" and norm > 0:
+        # An infinite element becomes NaN, or its vector would be the nearest to half of all others.
+        return (wide / norm).astype(vector.dtype), norm < inf
     return vector, norm < MAX_GRAPH_NORM
 
 

@@ -52,6 +52,10 @@ class Segment(ABC):
         self._matrix: Floats = np.empty((0, options.dimensions), options.dtype)
         self._has_repeats = False  # whether a document has had several rows
 
+    def accepts(self, vector: Floats) -> bool:
+        """Return whether a vector can be added without harm to searches."""
+        return True
+
     def add(self, doc: int, vector: Floats) -> None:
         """Append a row."""
         self._store(vector)

@@ -148,6 +148,31 @@ def test_equal_and_extreme_vectors_are_all_found(metric: str) -> None:
         assert [len(model.search(query, count=count)) for count in (70, 300)] == [70, 300]
 
 
+def test_copies_of_one_vector_trap_no_search(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(graph, "MAX_GRAPH_ROWS", 4096)
+    model = Model("HNSW")
+    frequent = model.draw()
+    for doc in range(3000):
+        model.index.add(doc, [frequent if doc % 3 == 0 else model.draw()])
+    model.work()
+    for _ in range(200):
+        blob = model.draw().tobytes()
+        found, exact = (
+            model.index.search(blob, None, attributes, ignore_cost, count=10)
+            for attributes in ({}, {"hybrid_policy": b"adhoc_bf"})
+        )
+        assert min(found.values()) <= max(exact.values())
+
+
+def test_an_infinite_vector_has_no_cosine() -> None:
+    model = Model("FLAT", "COSINE")
+    finite, infinite = np.ones(6, np.float32), np.array([inf, 1, 1, 1, 1, 1], np.float32)
+    model.index.add(0, [infinite])
+    model.index.add(1, [finite])
+    assert model.search(finite, count=2) == {1: pytest.approx(0, abs=1e-6), 0: inf}
+    assert model.search(infinite, count=2) == {0: inf, 1: inf}
+
+
 def test_a_hostile_effort_costs_no_more_than_a_scan(built: Model) -> None:
     costs: list[int] = []
     built.index.search(bytes(24), None, {"ef_runtime": b"9" * 18}, costs.append, count=1)
