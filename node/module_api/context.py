@@ -126,6 +126,11 @@ class Context:
         """Whether other servers may have a part of the data."""
         return self._invocation.session.engine.cluster is not None
 
+    @property
+    def can_wait(self) -> bool:
+        """Whether others are served during an `await`: not in a transaction or a script."""
+        return self.server._coroutines.find(self._invocation).can_suspend
+
     def checkpoint(self) -> Awaitable[None]:
         """Let the server serve other clients, if this command has used up its time slice."""
         return self.server._coroutines.find(self._invocation).checkpoint()

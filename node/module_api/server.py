@@ -89,6 +89,11 @@ class Server:
         """
         return self._coroutines.metadata.get(self.name)
 
+    @property
+    def max_memory(self) -> int:
+        """The value of `maxmemory` in bytes, or 0 without a limit."""
+        return self._engine.config.integer("maxmemory")
+
     def set_memory(self, size: int) -> None:
         """Report the bytes that the module holds outside of keys. They count for `maxmemory`."""
         self._engine.keyspace.module_memory += int(size) - self._memory

@@ -1,4 +1,4 @@
-"""Clients that change documents, query them, and create and drop indexes."""
+"""Clients that change documents, query them, and create, alter and drop indexes."""
 
 from __future__ import annotations
 
@@ -92,5 +92,10 @@ class SearchClient(Client):
     async def _change_indexes(self, link: Link, tag: bytes) -> None:
         kind = self._draw.choice(KINDS)
         name = kind + b":extra"
-        requests: list[list[Word]] = [make_definition(name, kind), ["FT.DROPINDEX", name]]
+        field = ("$.price" if kind == b"JSON" else "price", "AS", f"cost{self._draw.randrange(9)}")
+        requests: list[list[Word]] = [
+            make_definition(name, kind),
+            ["FT.ALTER", self._draw.choice([kind, name]), "SCHEMA", "ADD", *field, "NUMERIC"],
+            ["FT.DROPINDEX", name],
+        ]
         await self._exchange(link, tag, [self._draw.choice(requests)])

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import Final, TypeAlias
 
+from mypy_extensions import mypyc_attr
+
 from sentrio.node.modules.json.cbor import decode_cbor
 from sentrio.node.modules.json.text import canonicalize, deserialize, pack, serialize
 from sentrio.node.modules.json.tree import Json, apply_limits
@@ -15,6 +17,7 @@ from sentrio.node.modules.json.tree import Json, apply_limits
 MIN_LARGE_BYTES: Final = 1024
 
 
+@mypyc_attr(native_class=False)  # a native class cannot have weak references
 class LargeDocument:
     """A document that has its text, its tree, or both.
 

@@ -8,8 +8,9 @@ from typing import Final
 from sentrio.node.module_api import Context, ReplyError
 
 TIMED_OUT: Final = b"Timeout limit was reached"
-CHECK_INTERVAL_NS: Final = 1_000_000
-MAX_INLINE_NS: Final = 5_000_000
+# Not Final, so that tests can lower them in compiled code.
+CHECK_INTERVAL_NS = 1_000_000
+MAX_INLINE_NS = 5_000_000
 
 
 class TooSlow(Exception):

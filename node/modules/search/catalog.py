@@ -6,14 +6,19 @@ name of an index.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from msgspec import DecodeError, msgpack
 
 from sentrio.node.module_api import Context, Handle, Observer, ReplyError, Server
 from sentrio.node.modules.search.budget import TIMED_OUT
-from sentrio.node.modules.search.declaration import ALIAS_PREFIX, BUILD_TIMEOUT, INDEX_PREFIX
+from sentrio.node.modules.search.declaration import (
+    ALIAS_PREFIX,
+    BUILD_TIMEOUT,
+    INDEX_PREFIX,
+    TIMEOUT,
+)
 from sentrio.node.modules.search.index import Index
 from sentrio.node.modules.search.indexer import Indexer
 from sentrio.node.modules.search.schema import parse_schema
@@ -40,7 +45,7 @@ class Catalog(Observer):
         self._is_working = False
 
     def apply_definitions(self) -> None:
-        """Create, rebuild and drop indexes, so that they are those of the metadata."""
+        """Create, extend and drop indexes, so that they are those of the metadata."""
         previous, self.indexers = self.indexers, {}
         for entry, definition in sorted(self._server.metadata.items()):
             if entry.startswith(INDEX_PREFIX):
@@ -48,7 +53,10 @@ class Catalog(Observer):
                 if name in previous and previous[name].definition == definition:
                     self.indexers[name] = previous[name]
                 else:
-                    self._create(name, definition)
+                    self._define(name, definition, previous.get(name))
+        for name, old in previous.items():
+            if self.indexers.get(name) is not old:
+                self._server.spawn(old.free())
         if self.indexers and self._observation is None:
             self._observation = self._server.observe(self)
         elif not self.indexers and self._observation is not None:
@@ -56,11 +64,17 @@ class Catalog(Observer):
             self._observation = None
         self._follow_up_all()
 
-    def _create(self, name: bytes, definition: bytes) -> None:
+    def _define(self, name: bytes, definition: bytes, old: Indexer | None) -> None:
         try:
-            schema = parse_schema(decode_statements(definition) or [[]])
+            statements = decode_statements(definition)
+            schema = parse_schema(statements or [[]])
         except (DecodeError, ReplyError) as error:
             self._server.log(f"Ignoring the index {name!r}, whose definition is invalid: {error}")
+            return
+        earlier = decode_statements(old.definition) if old else []
+        if old and statements[: len(earlier)] == earlier:
+            old.extend(definition, schema)
+            self.indexers[name] = old
             return
         indexer = self.indexers[name] = Indexer(self._server, name, definition, schema)
         if b"SKIPINITIALSCAN" in schema.flags:
@@ -82,6 +96,7 @@ class Catalog(Observer):
         if db == 0:
             for name, old in self.indexers.items():
                 self.indexers[name] = Indexer(self._server, name, old.definition, old.index.schema)
+                self._server.spawn(old.free())
             self._follow_up_all()
 
     def follow_up(self, indexer: Indexer) -> None:
@@ -140,16 +155,22 @@ def find_index(ctx: Context, name: bytes) -> Index:
     return find_indexer(ctx, name).index
 
 
-async def open_index(ctx: Context, name: bytes) -> Index:
+async def open_index(
+    ctx: Context, name: bytes, list_fields: Callable[[Index], set[bytes]]
+) -> Index:
     """Return an index that agrees with the data until the caller's next ``await``.
 
-    Raises ReplyError if its scan of the existing keys outlasts `search-build-timeout`.
+    After FT.ALTER, that is true only of the fields that ``list_fields`` names. Raises ReplyError if
+    the scan of the existing keys takes too long.
     """
     indexer = find_indexer(ctx, name)
     indexer.uses += 1
     if not indexer.is_current():
-        indexer = await catch_up(ctx, name, ctx.server.get(BUILD_TIMEOUT))
-        if indexer.is_scanning:
+        fields = list_fields(indexer.index) if indexer.added else None
+        # A transaction or a script holds up all other clients while it waits.
+        timeout_ms = ctx.server.get(BUILD_TIMEOUT if ctx.can_wait else TIMEOUT)
+        indexer = await catch_up(ctx, name, timeout_ms, fields)
+        if not indexer.is_scanned(fields):
             raise ReplyError(
                 b"%b: the index %b is still being built (%d%%). Try again when FT.INFO shows "
                 b"`indexing` as 0" % (TIMED_OUT, name, 100 * indexer.progress)
@@ -157,17 +178,19 @@ async def open_index(ctx: Context, name: bytes) -> Index:
     return indexer.index
 
 
-async def catch_up(ctx: Context, name: bytes, timeout_ms: int) -> Indexer:
+async def catch_up(
+    ctx: Context, name: bytes, timeout_ms: int, fields: set[bytes] | None = None
+) -> Indexer:
     """Return an indexer once it is current, or is still scanning after a timeout (0 is none)."""
     server = ctx.server
     deadline = server.monotonic() + timeout_ms / 1000
     keeps_pace = False
     # The index may be dropped or replaced during each pause.
-    while not (indexer := find_indexer(ctx, name)).is_current():
+    while not (indexer := find_indexer(ctx, name)).is_current(fields):
         indexer.advance(keeps_pace)
         server.state(Catalog).follow_up(indexer)
-        is_late = timeout_ms and indexer.is_scanning and server.monotonic() > deadline
-        if is_late or indexer.is_current():
+        is_late = timeout_ms and not indexer.is_scanned(fields) and server.monotonic() > deadline
+        if is_late or indexer.is_current(fields):
             break
         keeps_pace = True
         await ctx.checkpoint()

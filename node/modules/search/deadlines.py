@@ -5,6 +5,8 @@ from __future__ import annotations
 from heapq import heapify, heappop, heappush
 from typing import Final
 
+from sentrio.node.modules.search.fields.base import Container
+
 ENTRY_BYTES: Final = 140
 MIN_COMPACTED_ENTRIES: Final = 64
 
@@ -36,6 +38,9 @@ class Deadlines:
         _, key = heappop(self._heap)
         self._entries.pop(key, None)
         return key
+
+    def list_containers(self) -> list[Container]:
+        return [self._entries, self._heap]
 
     @property
     def memory(self) -> int:

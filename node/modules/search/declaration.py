@@ -102,7 +102,7 @@ async def create(ctx: Context, index: bytes, args: Arguments) -> Reply:
 
 @module.command(
     "ft.alter",
-    complexity="O(K) for K fields. The index is rebuilt in the background",
+    complexity="O(K) for K fields. Existing keys are indexed in the background",
     write=True,
     arity=-5,
     syntax="index:string SCHEMA ADD definition [definition ...]",

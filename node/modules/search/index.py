@@ -11,7 +11,7 @@ from pyroaring import BitMap
 
 from sentrio.node.module_api import DatabaseView, parse_float
 from sentrio.node.modules.search.budget import Budget
-from sentrio.node.modules.search.fields.base import FieldIndex
+from sentrio.node.modules.search.fields.base import Container, FieldIndex
 from sentrio.node.modules.search.fields.columns import Column
 from sentrio.node.modules.search.fields.geo import GeoIndex
 from sentrio.node.modules.search.fields.numeric import NumericIndex
@@ -20,6 +20,8 @@ from sentrio.node.modules.search.fields.tag import TagIndex
 from sentrio.node.modules.search.fields.text import TextIndex
 from sentrio.node.modules.search.fields.vector import VectorField
 from sentrio.node.modules.search.query.cache import QueryCache
+from sentrio.node.modules.search.query.nodes import Query
+from sentrio.node.modules.search.query.options import QueryOptions
 from sentrio.node.modules.search.schema import Field, Schema
 from sentrio.node.modules.search.source import Source, read_source
 from sentrio.node.modules.search.words import LANGUAGES
@@ -36,13 +38,11 @@ class Index:
     keys      the key of each ID; ``ids`` is the reverse
     scores    the factor of each document's score
     missing   for each field with INDEXMISSING, the documents that lack it
-    parse     returns the tree of a query's text and options
     """
 
     def __init__(self, name: bytes, schema: Schema, db: DatabaseView) -> None:
         self.name = name
         self.schema = schema
-        self.parse = QueryCache(schema).parse
         self.docs = BitMap()
         self.keys: list[bytes] = []
         self.ids: dict[bytes, int] = {}
@@ -56,10 +56,19 @@ class Index:
         self.sort_keys: dict[bytes, SortKeys] = {}
         self.missing: dict[bytes, BitMap] = {}
         self._db = db
+        self._queries = QueryCache(schema)
         self._free_ids = BitMap()
         self._parts: list[tuple[Field, FieldIndex]] = []
         for field in schema.fields.values():
             self._add_field(field)
+
+    def extend(self, schema: Schema) -> list[Field]:
+        """Adopt a schema with further fields, and return those. All documents must be put again."""
+        added = [field for name, field in schema.fields.items() if name not in self.schema.fields]
+        self.schema, self._queries = schema, QueryCache(schema)
+        for field in added:
+            self._add_field(field)
+        return added
 
     def _add_field(self, field: Field) -> None:
         is_numeric = field.type == "NUMERIC"  # its index also serves for sorting
@@ -95,7 +104,7 @@ class Index:
 
     def _assign_id(self, key: bytes) -> int:
         if self._free_ids:
-            doc = self._free_ids.min()
+            doc: int = self._free_ids.min()
             self._free_ids.remove(doc)
             self.keys[doc] = key
         else:
@@ -129,6 +138,10 @@ class Index:
         self._free_ids.add(doc)
         self.key_memory -= DOCUMENT_BYTES + len(key)
 
+    def parse(self, text: bytes, options: QueryOptions) -> Query:
+        """Return the tree of a query. Raises ReplyError."""
+        return self._queries.parse(text, options)
+
     def read(self, doc: int) -> Source:
         """Return a document's content. The index must be up to date."""
         source = read_source(self._db, self.schema, self.keys[doc])
@@ -153,6 +166,11 @@ class Index:
             value = self.read(doc).load(name)
             values.append(parse_float(value or b"") if field.type == "NUMERIC" else value)
         return values
+
+    def list_containers(self) -> list[Container]:
+        """Return what to empty in steps once the index is no longer used."""
+        parts = [each for _, part in self._parts for each in part.list_containers()]
+        return [self.keys, self.ids, *parts]
 
     @property
     def memory(self) -> int:

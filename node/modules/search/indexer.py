@@ -7,6 +7,7 @@ comes first. An index is current when its scan has ended, no key is noted and no
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Iterator
 from typing import Final
 
 from sentrio.node.module_api import ReplyError, Server, parse_float
@@ -18,6 +19,7 @@ from sentrio.node.modules.search.source import Source, read_source
 
 SCAN_COUNT: Final = 32
 MAX_PACING_KEYS: Final = 10_000
+MAX_FREED_OBJECTS: Final = 1000  # in one step
 STEP_SECONDS: Final = 0.0005
 MAX_UPDATES_PER_STEP: Final = 64  # also ends a step if the clock is simulated
 
@@ -26,6 +28,7 @@ class Indexer:
     """An index, and the work that it lacks.
 
     definition   the entry of the metadata that it was made from
+    added        the names of the fields that alone lack the scan, if the others are complete
     pending      keys to read again, in the order of their first change
     last_error   the reason and the key of the last of the ``failures`` to index a document
     """
@@ -35,15 +38,30 @@ class Indexer:
         self._db = server.database(0)
         self._cursor = 0
         self._scanned = 0
+        self._found: list[bytes] = []  # by the scan, and not read yet; the next is the last
         self._backlog = 0  # the number of pending keys after the last step
         self._deadlines = Deadlines()
         self.definition = definition
         self.index = Index(name, schema, self._db)
         self.is_scanning = len(self._db) > 0
+        self.added: set[bytes] = set()
         self.pending: OrderedDict[bytes, None] = OrderedDict()
         self.failures = 0
         self.last_error = b"N/A", b"N/A"
         self.uses = 0
+
+    def extend(self, definition: bytes, schema: Schema) -> None:
+        """Adopt a definition with further fields, and scan all keys again."""
+        fields = self.index.extend(schema)
+        # A TEXT field affects queries that do not name it: their words, and all scores.
+        if (self.is_scanning and not self.added) or any(each.type == "TEXT" for each in fields):
+            self.added.clear()
+        else:
+            self.added.update([each.name for each in fields])
+        self.definition = definition
+        self.is_scanning = True
+        self._found.clear()
+        self._cursor = self._scanned = self.failures = 0
 
     def note_change(self, key: bytes) -> None:
         """Note a key with one of the index's prefixes."""
@@ -53,9 +71,16 @@ class Indexer:
         """Return whether a key is in the index, but no longer in the database."""
         return key in self.index.ids and key not in self._db
 
-    def is_current(self) -> bool:
-        """Return whether the index agrees with the data."""
-        return not (self.pending or self.is_scanning or self._deadlines.is_due(self._server.now))
+    def is_scanned(self, fields: set[bytes] | None = None) -> bool:
+        """Return whether some fields, or else all, have the keys that are older than they are."""
+        if not self.is_scanning:
+            return True
+        return fields is not None and bool(self.added) and self.added.isdisjoint(fields)
+
+    def is_current(self, fields: set[bytes] | None = None) -> bool:
+        """Return whether some fields, or else all, agree with the data."""
+        has_changes = bool(self.pending) or self._deadlines.is_due(self._server.now)
+        return not has_changes and self.is_scanned(fields)
 
     def has_work(self) -> bool:
         """Return whether :meth:`advance` or :meth:`improve_vectors` would do anything."""
@@ -90,18 +115,24 @@ class Indexer:
             elif self._deadlines.is_due(now):
                 self._update(self._deadlines.pop(), now)
             elif self.is_scanning:
-                self._scan()
+                self._scan(now)
             else:
                 break
             if server.monotonic() > until:
                 break
 
-    def _scan(self) -> None:
-        self._cursor, keys = self._db.scan(self._cursor, SCAN_COUNT)
-        self._scanned += len(keys)
-        self.is_scanning = self._cursor != 0
-        prefixes = self.index.schema.prefixes
-        self.pending.update((key, None) for key in sorted(keys) if key.startswith(prefixes))
+    def _scan(self, now: int) -> None:
+        """Read one of the keys that the scan has found, or find more."""
+        if self._found:
+            self._update(self._found.pop(), now)
+        else:
+            self._cursor, keys = self._db.scan(self._cursor, SCAN_COUNT)
+            self._scanned += len(keys)
+            prefixes = self.index.schema.prefixes
+            self._found = sorted([key for key in keys if key.startswith(prefixes)], reverse=True)
+        if not (self._cursor or self._found):
+            self.is_scanning = False
+            self.added.clear()
 
     def _update(self, key: bytes, now: int) -> None:
         db, index = self._db, self.index
@@ -128,6 +159,16 @@ class Indexer:
         """Forget a key."""
         self.index.remove(key)
         self._deadlines.schedule(key, None)
+
+    def free(self) -> Iterator[None]:
+        """Empty an index that is no longer used, in steps."""
+        containers = self.index.list_containers() + self._deadlines.list_containers()
+        for container in [self.pending, *containers]:
+            while len(container) > MAX_FREED_OBJECTS:
+                remove_last = container.pop if isinstance(container, list) else container.popitem
+                for _ in range(MAX_FREED_OBJECTS):
+                    remove_last()
+                yield None
 
     @property
     def progress(self) -> float:

@@ -155,7 +155,7 @@ async def list_tags(ctx: Context, name: bytes, field_name: bytes) -> Reply:
 async def list_shard_tags(ctx: Context, request: bytes) -> bytes:
     """Return one shard's part of FT.TAGVALS."""
     name, field_name = msgpack.decode(request, type=tuple[bytes, bytes])
-    index = await open_index(ctx, name)
+    index = await open_index(ctx, name, lambda _: {field_name})
     if field_name not in index.tags:
         return msgpack.encode([])
     postings, budget = index.tags[field_name].postings, Budget(ctx, 0)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from itertools import chain
 from typing import Final
 
@@ -92,6 +93,11 @@ def _make_plan(ctx: Context, index: Index, request: Request) -> tuple[Query, Pla
     return query, Plan(ctx, index.schema, request.clauses, request.options.params, computed)
 
 
+def _list_fields(ctx: Context, request: Request, index: Index) -> set[bytes]:
+    query, plan = _make_plan(ctx, index, request)
+    return {*query.fields, *plan.loader.fields.values()}
+
+
 async def _gather_results(ctx: Context, request: Request) -> list[Result]:
     replies = await ctx.gather(declaration.aggregate_shard, msgpack.encode(request))
     return [msgpack.decode(reply, type=Result) for reply in replies]
@@ -119,7 +125,7 @@ async def _aggregate_cluster(ctx: Context, index: Index, request: Request) -> Re
 async def aggregate_shard(ctx: Context, message: bytes) -> bytes:
     """Return one shard's Result. On a single server, that is the final one."""
     request = msgpack.decode(message, type=Request)
-    index = await open_index(ctx, request.index)
+    index = await open_index(ctx, request.index, partial(_list_fields, ctx, request))
     budget = Budget(ctx, request.options.timeout_ms)
     query, plan = _make_plan(ctx, index, request)
     steps = plan.steps

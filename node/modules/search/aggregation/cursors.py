@@ -15,6 +15,7 @@ from sentrio.node.modules.search.errors import take_integer
 
 MAX_CURSORS_PER_INDEX: Final = 128
 MAX_TOTAL_BYTES: Final = 1 << 30
+MAX_MEMORY_SHARE: Final = 0.25  # of `maxmemory`, since cursors cause the eviction of keys
 MAX_IDLE_MS: Final = 300_000
 MAX_ID: Final = 1 << 53  # exact in JavaScript and Lua, and too many for two nodes to pick the same
 SWEEP_SECONDS: Final = 1.0
@@ -74,8 +75,12 @@ class Cursors:
             raise ReplyError(
                 f"INDEX_CURSOR_LIMIT of {MAX_CURSORS_PER_INDEX} has been reached for an index"
             )
-        if self._memory + result.memory > MAX_TOTAL_BYTES:
-            raise ReplyError("The open cursors hold too much memory. Free some with FT.CURSOR DEL")
+        limit = min(int(server.max_memory * MAX_MEMORY_SHARE) or MAX_TOTAL_BYTES, MAX_TOTAL_BYTES)
+        if self._memory + result.memory > limit:
+            raise ReplyError(
+                f"The open cursors would hold more than {limit} bytes. Load fewer rows or fields, "
+                "or close others with FT.CURSOR DEL"
+            )
         result.rows.reverse()
         cursor_id = server.random.randrange(1, MAX_ID)
         self._cursors[cursor_id] = _Cursor(

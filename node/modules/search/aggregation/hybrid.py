@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Iterator
+from functools import partial
 from itertools import islice
 from typing import TypeAlias
 
@@ -170,7 +171,7 @@ def _omit(stream: Stream, names: set[bytes]) -> Stream:
 async def rank_shard(ctx: Context, message: bytes) -> bytes:
     """Return one shard's Rankings."""
     request = msgpack.decode(message, type=HybridRequest)
-    index = await open_index(ctx, request.index)
+    index = await open_index(ctx, request.index, partial(_list_fields, ctx, request))
     budget = Budget(ctx, request.options.timeout_ms)
     plan = _make_plan(ctx, index, request)
     rankings: Rankings = []
@@ -185,6 +186,13 @@ async def rank_shard(ctx: Context, message: bytes) -> bytes:
             [Hit(scores[doc], doc, index.keys[doc], msgpack.encode(row)) for doc, row in rows]
         )
     return msgpack.encode(rankings)
+
+
+def _list_fields(ctx: Context, request: HybridRequest, index: Index) -> set[bytes]:
+    fields = {request.vector.field, *_make_plan(ctx, index, request).loader.fields.values()}
+    for text in (request.text, request.vector.filter):
+        fields |= index.parse(text, request.options).fields
+    return fields
 
 
 def _rank_texts(matches: Matches, request: HybridRequest) -> dict[int, float]:

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Any, Protocol
+from abc import ABC, abstractmethod
+from typing import Any, TypeAlias
+
+Container: TypeAlias = list[Any] | dict[Any, Any]
 
 
-class FieldIndex(Protocol):
+class FieldIndex(ABC):
     """The values that the documents have in one field."""
 
+    @abstractmethod
     def put(self, doc: int, values: list[Any]) -> None:
         """Replace a document's values, which are bytes from a hash or objects from JSON.
 
@@ -16,8 +20,13 @@ class FieldIndex(Protocol):
         """
 
     @property
+    @abstractmethod
     def memory(self) -> int:
         """An estimate in bytes, which takes constant time."""
+
+    def list_containers(self) -> list[Container]:
+        """Return what may hold so many objects that freeing them at once would stall clients."""
+        return []
 
 
 def require_string(value: object) -> bytes:

@@ -26,6 +26,8 @@ def to_bitmap(ids: Ids) -> BitMap:
 
 def unite(bitmaps: list[BitMap]) -> BitMap:
     """Return the union of any number of bitmaps, which may be one of them."""
+    if len(bitmaps) == 2:  # `union` expands sparse bitmaps, which pays only for many
+        return bitmaps[0] | bitmaps[1]
     return bitmaps[0] if len(bitmaps) == 1 else BitMap().union(*bitmaps)
 
 
@@ -56,7 +58,7 @@ class Column:
 
     @property
     def memory(self) -> int:
-        return self._values.nbytes
+        return int(self._values.nbytes)
 
 
 class ObjectColumn(Generic[T]):
@@ -64,13 +66,13 @@ class ObjectColumn(Generic[T]):
 
     def __init__(self, default: T) -> None:
         self._default = default
-        self._values: list[T] = []
+        self.values: list[T] = []
 
     def get(self, doc: int) -> T:
-        return self._values[doc] if doc < len(self._values) else self._default
+        return self.values[doc] if doc < len(self.values) else self._default
 
     def put(self, doc: int, value: T) -> None:
-        values = self._values
+        values = self.values
         if doc >= len(values):
             values += [self._default] * (doc + 16 - len(values))
         values[doc] = value
@@ -78,4 +80,4 @@ class ObjectColumn(Generic[T]):
     @property
     def memory(self) -> int:
         """The bytes of the references alone."""
-        return 8 * len(self._values)
+        return 8 * len(self.values)

@@ -10,7 +10,7 @@ from pyroaring import BitMap
 
 from sentrio.node.module_api import parse_float
 from sentrio.node.modules.search.budget import Budget
-from sentrio.node.modules.search.fields.base import require_string
+from sentrio.node.modules.search.fields.base import Container, FieldIndex, require_string
 from sentrio.node.modules.search.fields.columns import Column, Floats, to_bitmap, to_ids
 from sentrio.node.modules.search.fields.numeric import EXTRA_VALUE_BYTES, LIST_NS, NumericIndex
 
@@ -21,7 +21,7 @@ METERS_PER_UNIT: Final = {b"m": 1.0, b"km": 1000.0, b"mi": 1609.34, b"ft": 0.304
 DISTANCE_NS: Final = 100
 
 
-class GeoIndex:
+class GeoIndex(FieldIndex):
     """The points of each document. A query measures only those in its band of latitudes."""
 
     def __init__(self) -> None:
@@ -54,6 +54,9 @@ class GeoIndex:
             is_near = _measure(center, longitudes, latitudes) <= meters
             found |= to_bitmap(docs[is_near].astype(np.uint32)) & within
         return found
+
+    def list_containers(self) -> list[Container]:
+        return [self._extras]
 
     @property
     def memory(self) -> int:

@@ -1,117 +1,235 @@
-"""NUMERIC fields: a column of values, and a range-encoded bitmap index over it.
+"""NUMERIC fields: a column of values, and a bitmap index of two levels over it.
 
-Bounds divide the values into bins of similar size, and each bound has a bitmap of all documents
-below it. Any run of bins is then the difference of two bitmaps, and only the documents in the two
-bins at the ends of a range are compared with it (Chan and Ioannidis, SIGMOD 1998).
+Bounds divide the values into small bins, each with a bitmap of its documents. Some bounds are also
+*marks*, which have a bitmap of all documents below them::
+
+    marks   0           3           6       8
+    bins    | a | b | c | d | e | f | g | h |      b to f  =  below(6) - below(0) - a
+
+So any run of bins is the difference of two marks, corrected by a few bins. Only the documents in
+the two bins at the ends of a range are compared with it. (This is the equality-range encoding of
+Wu, Shoshani and Stockinger, "Analyses of multi-level and multi-component compressed bitmap
+indexes", TODS 2010.)
 """
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from itertools import pairwise
+from bisect import bisect_left, bisect_right
 from math import inf, isnan, nan, nextafter
 from typing import Any, Final
 
 import numpy as np
-from numpy.typing import NDArray
 from pyroaring import BitMap
 
 from sentrio.node.module_api import parse_float
 from sentrio.node.modules.search.budget import Budget
-from sentrio.node.modules.search.fields.columns import Column, Ids, to_bitmap, to_ids
+from sentrio.node.modules.search.fields.base import Container, FieldIndex
+from sentrio.node.modules.search.fields.columns import Column, Ids, to_bitmap, to_ids, unite
 
-MAX_BINS: Final = 64  # each takes at most a bit per document
-MIN_SPLIT_DOCS: Final = 2048  # fewer are compared faster than bitmaps are combined
-BALANCE_INTERVAL: Final = 256  # additions
+# Not Final, so that tests can lower them in compiled code.
+MAX_BINS = 2048
+MIN_SPLIT_DOCS = 512
+MAX_MARKS = 96  # each takes at most a bit per document
+MAX_BINS_PER_MARK = 24
+FEW_DOCS = 2048
+
+COMPARED_FRACTION: Final = 1 / 64  # the time for combining bitmaps grows with the whole index
 COMPARE_NS: Final = 20
 LIST_NS: Final = 1000
+BINNED_DOC_BYTES: Final = 4
 EXTRA_VALUE_BYTES: Final = 100
 
 
-class NumericIndex:
-    """The numbers of each document. ``column`` has the first, or NaN."""
+class NumericIndex(FieldIndex):
+    """The numbers of each document. ``column`` has the first, or NaN.
+
+    Queries take a closed interval, and consider only the documents ``within``.
+    """
 
     def __init__(self) -> None:
         self.column = Column(nan)
-        # Bin N has the values from _bounds[N] to before _bounds[N + 1]. _below[N] has the documents
-        # of all bins before N, so the first is empty and the last has all.
-        self._bounds = [-inf]
+        # _bins[N] has the documents with values from _bounds[N] to before _bounds[N + 1].
+        self._bounds: list[float] = [-inf]
+        self._bins = [BitMap()]
+        # _below[N] is the union of _bins[: _marks[N]]. The first is empty, and the last has all.
+        self._marks = [0, 1]
         self._below = [BitMap(), BitMap()]
-        self._additions = 0
+        self._count = 0  # of the documents in bins
         self._extras: dict[int, list[float]] = {}  # the further values of JSON arrays
         self._extra_count = 0
 
     def put(self, doc: int, values: list[Any]) -> None:
-        first, *extras = map(_to_number, values) if values else (nan,)
-        self._extra_count += len(extras) - len(self._extras.pop(doc, ()))
-        if extras:
-            self._extras[doc] = extras
-        before, after = self._find_level(self.column.get(doc)), self._find_level(first)
-        self.column.put(doc, first)
-        for docs in self._below[before:after]:
+        numbers = [_to_number(value) for value in values]
+        self._extra_count -= len(self._extras.pop(doc, ()))
+        if len(numbers) > 1:
+            self._extras[doc] = numbers[1:]
+            self._extra_count += len(numbers) - 1
+        value = numbers[0] if numbers else nan
+        before, after = self._find_bin(self.column.get(doc)), self._find_bin(value)
+        self.column.put(doc, value)
+        if before != after:
+            self._move(doc, before, after)
+
+    def _find_bin(self, value: float) -> int:
+        """Return the position of a value's bin. That of NaN is after the last."""
+        return len(self._bins) if isnan(value) else bisect_right(self._bounds, value) - 1
+
+    def _move(self, doc: int, before: int, after: int) -> None:
+        old_mark, new_mark = bisect_right(self._marks, before), bisect_right(self._marks, after)
+        for docs in self._below[old_mark:new_mark]:
             docs.remove(doc)
-        for docs in self._below[after:before]:
+        for docs in self._below[new_mark:old_mark]:
             docs.add(doc)
-        self._additions += 1
-        if self._additions % BALANCE_INTERVAL == 0:
-            self._balance()
+        if before < len(self._bins):
+            self._bins[before].remove(doc)
+            self._count -= 1
+        if after < len(self._bins):
+            self._bins[after].add(doc)
+            self._count += 1
+            if self._is_overfull(after):
+                self._split_bin(after)
+                self._merge_bins()
+                self._balance_marks()
 
-    def _find_level(self, value: float) -> int:
-        """Return the position of the first bitmap that has the documents with this value."""
-        return len(self._below) if isnan(value) else bisect_right(self._bounds, value)
+    # Balancing.
 
-    def _balance(self) -> None:
-        """Split the fullest bin if it has over twice its share, and merge the emptiest ones."""
-        bounds, below = self._bounds, self._below
-        size, fullest = max(
-            (len(below[at + 1]) - len(below[at]), at)
-            for at, (low, high) in enumerate(pairwise([*bounds, inf]))
-            if nextafter(low, inf) < high
-        )
-        if size > max(MIN_SPLIT_DOCS, 2.5 * len(below[-1]) / MAX_BINS):
-            self._split(fullest)
-        if len(bounds) > MAX_BINS:
-            at = min(range(1, len(bounds)), key=lambda at: len(below[at + 1]) - len(below[at - 1]))
-            del bounds[at], below[at]
+    def _is_overfull(self, at: int) -> bool:
+        """Return whether a bin has well over twice its share, and room for different values."""
+        if len(self._bins[at]) <= max(MIN_SPLIT_DOCS, 5 * self._count // (2 * MAX_BINS)):
+            return False
+        end = self._bounds[at + 1] if at + 1 < len(self._bounds) else inf
+        return nextafter(self._bounds[at], inf) < end
 
-    def _split(self, at: int) -> None:
-        ids = to_ids(self._below[at + 1] - self._below[at])
+    def _split_bin(self, at: int) -> None:
+        ids = to_ids(self._bins[at])
         values = self.column.take(ids)
         median = float(np.partition(values, len(ids) // 2)[len(ids) // 2])
         # A frequent value ends up in a bin of its own, which is not split again.
         bound = max(median, nextafter(self._bounds[at], inf))
         self._bounds.insert(at + 1, bound)
-        self._below.insert(at + 1, self._below[at] | to_bitmap(ids[values < bound]))
+        self._bins[at : at + 1] = to_bitmap(ids[values < bound]), to_bitmap(ids[values >= bound])
+        self._marks = [mark + 1 if mark > at else mark for mark in self._marks]
+
+    def _merge_bins(self) -> None:
+        """Merge the two emptiest neighbors, if there are too many bins."""
+        if len(self._bins) <= MAX_BINS:
+            return
+        sizes = np.array([len(docs) for docs in self._bins])
+        at = int((sizes[:-1] + sizes[1:]).argmin()) + 1
+        if at in self._marks:
+            self._remove_mark(self._marks.index(at))
+        del self._bounds[at]
+        self._bins[at - 1] |= self._bins.pop(at)
+        self._marks = [mark - 1 if mark > at else mark for mark in self._marks]
+
+    def _balance_marks(self) -> None:
+        """Add a mark in the widest gap if that is too wide, and drop the least useful one."""
+        marks = self._marks
+        gap, at = max([(marks[at + 1] - marks[at], at) for at in range(len(marks) - 1)])
+        if gap > MAX_BINS_PER_MARK:
+            middle = marks[at] + gap // 2
+            self._below.insert(at + 1, unite([self._below[at], *self._bins[marks[at] : middle]]))
+            marks.insert(at + 1, middle)
+        if len(marks) > MAX_MARKS:
+            _, at = min([(marks[at + 1] - marks[at - 1], at) for at in range(1, len(marks) - 1)])
+            self._remove_mark(at)
+
+    def _remove_mark(self, at: int) -> None:
+        del self._marks[at], self._below[at]
+
+    # Queries.
 
     def find(self, low: float, high: float, within: BitMap, budget: Budget) -> BitMap:
-        """Return those of the documents ``within`` that have a value in a closed interval."""
+        """Return the documents that have a value in an interval."""
         if not low <= high:
             return BitMap()
-        if len(within) <= MIN_SPLIT_DOCS:
-            ids = to_ids(within)
-            found = to_bitmap(ids.compress(self._compare(low, high, ids, budget)))
+        if self._are_few(len(within)):
+            found = to_bitmap(self._compare(low, high, to_ids(within), budget))
         else:
-            below = self._below
-            first, last = bisect_right(self._bounds, low), bisect_right(self._bounds, high)
-            found = (within & below[last]) - below[first - 1]
-            ends = [found] if last - first < 2 else [found & below[first], found - below[last - 1]]
-            ids = np.concatenate(list(map(to_ids, ends)))
-            found -= to_bitmap(ids.compress(~self._compare(low, high, ids, budget)))
-        if self._extras:
-            budget.charge(LIST_NS * self._extra_count)
-            for doc, extras in self._extras.items():
-                if doc in within and any(low <= value <= high for value in extras):
-                    found.add(doc)
+            first, stop, ends = self._divide(low, high, within, budget)
+            found = self._unite_bins(first, stop) & within
+            found |= to_bitmap(ends)
+        budget.charge(LIST_NS * self._extra_count)
+        for doc, extras in self._extras.items():
+            if doc in within and any(low <= value <= high for value in extras):
+                found.add(doc)
         return found
 
-    def _compare(self, low: float, high: float, ids: Ids, budget: Budget) -> NDArray[np.bool_]:
+    def find_first(
+        self, low: float, high: float, within: BitMap, limit: int, budget: Budget
+    ) -> tuple[BitMap, int]:
+        """Return at least the ``limit`` lowest of the documents in an interval, and their total.
+
+        Counting the members of an intersection is much faster than listing them.
+        """
+        if self._extras or not low <= high:
+            found = self.find(low, high, within, budget)
+            return found, len(found)
+        if self._are_few(len(within)):
+            ids = self._compare(low, high, to_ids(within), budget)
+            return to_bitmap(ids[:limit]), len(ids)
+        first, stop, ends = self._divide(low, high, within, budget)
+        total = len(ends) + self._count_below(stop, within) - self._count_below(first, within)
+        if not (total and limit):
+            return BitMap(), total
+        # That is twice as many candidates as it takes if the matches are evenly spread.
+        candidates = 2 * limit * len(within) // total
+        if self._are_few(candidates):
+            ids = self._compare(low, high, to_ids(within[:candidates]), budget)
+            if len(ids) >= limit:
+                return to_bitmap(ids), total
+        return self.find(low, high, within, budget), total
+
+    def _are_few(self, count: int) -> bool:
+        """Return whether so many documents are compared faster than bitmaps are combined."""
+        return count <= FEW_DOCS or count <= self._count * COMPARED_FRACTION
+
+    def _divide(
+        self, low: float, high: float, within: BitMap, budget: Budget
+    ) -> tuple[int, int, Ids]:
+        """Return the slice of the bins that lie in an interval, and its documents in other bins."""
+        bounds = self._bounds
+        first = bisect_left(bounds, low)
+        stop = len(bounds) if high == inf else bisect_right(bounds, nextafter(high, inf)) - 1
+        ends = {at for at in (self._find_bin(low), self._find_bin(high)) if not first <= at < stop}
+        candidates = unite([within & self._bins[at] for at in ends])
+        return first, max(first, stop), self._compare(low, high, to_ids(candidates), budget)
+
+    def _compare(self, low: float, high: float, ids: Ids, budget: Budget) -> Ids:
         budget.charge(COMPARE_NS * len(ids))
         values = self.column.take(ids)
-        return (values >= low) & (values <= high)
+        return ids.compress((values >= low) & (values <= high))
+
+    def _approach(self, position: int) -> tuple[int, list[BitMap]]:
+        """Return the index of the mark that is nearest to a position, and the bins between them."""
+        marks = self._marks
+        at = bisect_left(marks, position)
+        if at and position - marks[at - 1] < marks[at] - position:
+            return at - 1, self._bins[marks[at - 1] : position]
+        return at, self._bins[position : marks[at]]
+
+    def _count_below(self, position: int, within: BitMap) -> int:
+        at, bins = self._approach(position)
+        count = within.intersection_cardinality
+        correction: int = sum([count(docs) for docs in bins])
+        total: int = count(self._below[at])
+        return total + correction if self._marks[at] < position else total - correction
+
+    def _unite_bins(self, first: int, stop: int) -> BitMap:
+        (lower, lower_bins), (upper, upper_bins) = self._approach(first), self._approach(stop)
+        if stop - first <= len(lower_bins) + len(upper_bins):
+            return unite(self._bins[first:stop])
+        docs = self._below[upper] - self._below[lower]
+        for correction in lower_bins + upper_bins:
+            docs ^= correction
+        return docs
+
+    def list_containers(self) -> list[Container]:
+        return [self._extras]
 
     @property
     def memory(self) -> int:
-        bitmaps = len(self._bounds) * len(self._below[-1]) // 8
+        bitmaps = self._count * BINNED_DOC_BYTES + self._count * len(self._marks) // 8
         return self.column.memory + bitmaps + EXTRA_VALUE_BYTES * self._extra_count
 
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Final
 
 import numpy as np
 from pyroaring import BitMap
 
+from sentrio.node.modules.search.fields.base import Container
 from sentrio.node.modules.search.fields.columns import Floats, Ids, to_ids
 
 TERM_BYTES: Final = 80  # an entry of a dict, and the header of its key
@@ -53,12 +53,22 @@ class Postings:
             self.terms[term] = docs.min()
             self._term_bytes -= BITMAP_BYTES
 
+    def change(self, term: bytes, doc: int, is_added: bool) -> None:
+        """Add or remove a pair."""
+        if is_added:
+            self.add(term, doc)
+        else:
+            self.remove(term, doc)
+
     def find(self, term: bytes) -> BitMap:
         """Return a term's documents, which the caller must not change."""
         docs = self.terms.get(term)
         if docs is None:
             return BitMap()
         return BitMap((docs,)) if isinstance(docs, int) else docs
+
+    def list_containers(self) -> list[Container]:
+        return [self.terms]
 
     @property
     def memory(self) -> int:
@@ -76,23 +86,22 @@ class CountingPostings(Postings):
         super().__init__()
         self._slices: list[Postings] = []
 
-    def update(self, doc: int, counts: Mapping[bytes, int], is_added: bool) -> None:
+    def update(self, doc: int, counts: dict[bytes, int], is_added: bool) -> None:
         """Add the terms of a document, or remove those that were added."""
-        change = Postings.add if is_added else Postings.remove
         for term, count in counts.items():
-            change(self, term, doc)
+            self.change(term, doc, is_added)
             if count == 1:
                 continue
             for bit in range((count - 1).bit_length()):
                 if bit == len(self._slices):
                     self._slices.append(Postings())
                 if (count - 1) >> bit & 1:
-                    change(self._slices[bit], term, doc)
+                    self._slices[bit].change(term, doc, is_added)
 
     def count(self, term: bytes, docs: BitMap, ids: Ids) -> Floats:
         """Return how often a term occurs in each of ``docs``, whose array is ``ids``."""
         counts = np.zeros(len(ids))
-        parts = [(1, self), *((1 << bit, each) for bit, each in enumerate(self._slices))]
+        parts = [(1, self), *[(1 << bit, each) for bit, each in enumerate(self._slices)]]
         for amount, postings in parts:
             if term in postings.terms:
                 found = postings.find(term) & docs
@@ -101,6 +110,9 @@ class CountingPostings(Postings):
                 else:
                     counts[ids.searchsorted(to_ids(found))] += amount
         return counts
+
+    def list_containers(self) -> list[Container]:
+        return [self.terms, *[each.terms for each in self._slices]]
 
     @property
     def memory(self) -> int:

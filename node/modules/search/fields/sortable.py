@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from sentrio.node.modules.search.fields.base import require_string
+from sentrio.node.modules.search.fields.base import Container, FieldIndex, require_string
 from sentrio.node.modules.search.fields.columns import ObjectColumn
 from sentrio.node.modules.search.schema import Field
 from sentrio.node.modules.search.words import fold_case
@@ -12,7 +12,7 @@ from sentrio.node.modules.search.words import fold_case
 HEADER_BYTES: Final = 40
 
 
-class SortKeys:
+class SortKeys(FieldIndex):
     """The first value of each document, in lower case unless the field is UNF."""
 
     def __init__(self, field: Field) -> None:
@@ -28,6 +28,9 @@ class SortKeys:
     def _normalize(self, value: object) -> bytes:
         text = b"%d" % value if isinstance(value, bool) else require_string(value)
         return text if self._keeps_case else fold_case(text)
+
+    def list_containers(self) -> list[Container]:
+        return [self.column.values]
 
     @property
     def memory(self) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from sentrio.node.modules.search.fields.base import require_string
+from sentrio.node.modules.search.fields.base import Container, FieldIndex, require_string
 from sentrio.node.modules.search.fields.columns import ObjectColumn
 from sentrio.node.modules.search.fields.postings import Postings
 from sentrio.node.modules.search.schema import Field
@@ -13,7 +13,7 @@ from sentrio.node.modules.search.words import fold_case
 TUPLE_BYTES: Final = 56
 
 
-class TagIndex:
+class TagIndex(FieldIndex):
     """The documents of each tag, and the tags of each document."""
 
     def __init__(self, field: Field) -> None:
@@ -50,6 +50,9 @@ class TagIndex:
         docs = self.postings.find(tags[0])
         other = self._tags.get(docs.max()) if docs else ()
         return other if other == tags else tags
+
+    def list_containers(self) -> list[Container]:
+        return [self._tags.values, *self.postings.list_containers()]
 
     @property
     def memory(self) -> int:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from typing import Any, Final
 
-from sentrio.node.modules.search.fields.base import require_string
+from sentrio.node.modules.search.fields.base import Container, FieldIndex, require_string
 from sentrio.node.modules.search.fields.columns import Column, ObjectColumn
 from sentrio.node.modules.search.fields.postings import CountingPostings
 from sentrio.node.modules.search.schema import Field, Schema
@@ -19,7 +18,7 @@ _GAP: Final = [_FILLER] * 99  # between the strings of an array: Redis's MULTI_T
 HEADER_BYTES: Final = 40
 
 
-class TextIndex:
+class TextIndex(FieldIndex):
     """The documents of each term, and the words of each document.
 
     language     of the documents that are put from now on
@@ -70,7 +69,9 @@ class TextIndex:
     def count_terms(self, doc: int) -> dict[bytes, int]:
         """Return how often each word and each marked stem occurs in a document."""
         language, *words = self._records.get(doc).split(_DELIMITER)
-        counts = Counter(words)
+        counts: dict[bytes, int] = {}
+        for word in words:
+            counts[word] = counts.get(word, 0) + 1
         counts.pop(_FILLER, None)
         for word, stem in self._find_stems(list(counts), language):
             counts[stem] = counts.get(stem, 0) + counts[word]
@@ -92,6 +93,9 @@ class TextIndex:
             stems = self._find_stems(list(set(words)), language)
             terms = terms | {word for word, stem in stems if stem in terms}
         return [at for at, word in enumerate(words, start) if word in terms], start + len(words)
+
+    def list_containers(self) -> list[Container]:
+        return [self._records.values, *self.postings.list_containers()]
 
     @property
     def memory(self) -> int:

@@ -6,12 +6,13 @@ from typing import Any
 
 import numpy as np
 
+from sentrio.node.modules.search.fields.base import FieldIndex
 from sentrio.node.modules.search.fields.columns import Column
 from sentrio.node.modules.search.vectors.index import VectorIndex
 from sentrio.node.modules.search.vectors.options import VectorOptions
 
 
-class VectorField:
+class VectorField(FieldIndex):
     """A vector index that is left alone when only a document's TTL or other fields change."""
 
     def __init__(self, options: VectorOptions) -> None:

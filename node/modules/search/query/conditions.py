@@ -33,6 +33,7 @@ def take_field(tokens: Tokens, schema: Schema, kind: str = "field") -> Field:
     field = schema.fields.get(unescape(tokens.take(kind).removeprefix(b"@")))
     if field is None:
         raise tokens.fail(b"Unknown field", back=1)
+    tokens.fields.add(field.name)
     return field
 
 

@@ -52,8 +52,9 @@ _TOKENS: Final = {
 class Tokens:
     """A cursor over the tokens of a query.
 
-    kind   of the next token: the name of its group in the pattern, its punctuation, or "end"
-    used   the parameters that have been substituted
+    kind     of the next token: the name of its group in the pattern, its punctuation, or "end"
+    used     the parameters that have been substituted
+    fields   the names of the fields that have been taken
     """
 
     def __init__(self, text: bytes, dialect: int, params: dict[bytes, bytes]) -> None:
@@ -70,6 +71,7 @@ class Tokens:
         self.dialect = dialect
         self.kind = self._kinds[0]
         self.used: dict[bytes, bytes] = {}
+        self.fields: set[bytes] = set()
 
     def take(self, kind: str) -> bytes:
         """Take a token of this kind and return its text, or raise a syntax error."""

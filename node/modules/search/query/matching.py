@@ -57,14 +57,22 @@ def find_visible(ctx: Context, index: Index, budget: Budget) -> BitMap:
 class Matches:
     """The result of a query. Its bitmaps may belong to the index, and must not be changed.
 
-    docs        the matching documents
+    docs        the matching documents. Given a ``limit``, perhaps only so many with the lowest IDs,
+                which then cannot be scored
+    total       the number of all matching documents
     distances   for each of the query's `distance_names`, the distance by document
     found       for each node, a set that has those of ``docs`` that matched it and its ancestors
     terms       for each node of words or tags, the documents of each term
     """
 
     def __init__(
-        self, ctx: Context, index: Index, query: Query, options: QueryOptions, budget: Budget
+        self,
+        ctx: Context,
+        index: Index,
+        query: Query,
+        options: QueryOptions,
+        budget: Budget,
+        limit: int | None = None,
     ) -> None:
         self.index = index
         self.query = query
@@ -76,9 +84,29 @@ class Matches:
         within = find_visible(ctx, index, budget)
         if options.keys is not None:
             within = within & BitMap([index.ids[key] for key in options.keys if key in index.ids])
-        self.docs = self._match(query.root, within)
         if query.knn is not None:
-            self.docs = self._match_vectors(query.knn, self.docs)
+            self.docs = self._match_vectors(query.knn, self._match(query.root, within))
+            self.total = len(self.docs)
+        elif limit is None:
+            self.docs = self._match(query.root, within)
+            self.total = len(self.docs)
+        else:
+            self.docs, self.total = self._match_first(query.root, within, limit)
+
+    def _match_first(self, root: Node, within: BitMap, limit: int) -> tuple[BitMap, int]:
+        """Return at least the first matches, and the total. A final range needs only counting."""
+        conditions = [root]
+        if isinstance(root, Intersection) and not _needs_positions(root):
+            conditions = _order_children(root)
+        last = conditions.pop()
+        for condition in conditions:
+            within = self._match(condition, within)
+        if not isinstance(last, Range):
+            docs = self._match(last, within)
+            return docs, len(docs)
+        self.budget.charge(NODE_NS + len(within) // 8)
+        low, high = _close_interval(last)
+        return self.index.numbers[last.field].find_first(low, high, within, limit, self.budget)
 
     def _match(self, node: Node, within: BitMap) -> BitMap:
         """Return those of the documents ``within`` that match a node."""
@@ -106,7 +134,8 @@ class Matches:
             docs = unite(list(terms.values()))
             return docs if within is index.docs else docs & within
         if isinstance(node, Range):
-            return index.numbers[node.field].find(*_close_interval(node), within, budget)
+            low, high = _close_interval(node)
+            return index.numbers[node.field].find(low, high, within, budget)
         if isinstance(node, Circle):
             meters = node.radius * METERS_PER_UNIT[node.unit]
             return index.points[node.field].find(node.center, meters, within, budget)
@@ -115,9 +144,9 @@ class Matches:
         return index.missing[node.field] & within if isinstance(node, Missing) else BitMap()
 
     def _match_all(self, node: Intersection, within: BitMap) -> BitMap:
-        for child in sorted(node.children, key=lambda child: _STAGES.get(type(child), 2)):
+        for child in _order_children(node):
             within = self._match(child, within)
-        if (node.slop < 0 and not node.in_order) or len(node.children) == 1:
+        if not _needs_positions(node):
             return within
         self.charge_words(within, len(node.children))
         slop = inf if node.slop < 0 else node.slop
@@ -168,6 +197,14 @@ class Matches:
             if node.scope is None or name in node.scope:
                 located += positions
         return located
+
+
+def _order_children(node: Intersection) -> list[Node]:
+    return sorted(node.children, key=lambda child: _STAGES.get(type(child), 2))
+
+
+def _needs_positions(node: Intersection) -> bool:
+    return (node.slop >= 0 or node.in_order) and len(node.children) > 1
 
 
 def _close_interval(node: Range) -> tuple[float, float]:

@@ -133,3 +133,4 @@ class Query(Struct):
     knn: Knn | None
     distance_names: list[bytes]
     params: dict[bytes, bytes]  # those whose values are a part of the tree, which vectors are not
+    fields: set[bytes]  # those that it names

@@ -97,7 +97,8 @@ class Parser:
                 conditions.parse_filter(self._schema, each) for each in self._options.filters
             ]
             root = Intersection(None, [root, *filters])
-        return Query(root, knn, self._list_distance_names(), tokens.used)
+            tokens.fields.update([words[0] for words in self._options.filters])
+        return Query(root, knn, self._list_distance_names(), tokens.used, tokens.fields)
 
     def _take_knn(self) -> Knn:
         knn = conditions.take_knn(self._tokens, self._schema)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
 from math import floor, log, log2
 from typing import Final
 
@@ -91,31 +90,26 @@ class _Scorer:
         """Return a node's part of the scores of documents that match it."""
         matches = self._matches
         matches.budget.charge(STEP_NS + SCORE_NS * len(docs))
+        ids, scores = to_ids(docs), np.zeros(len(docs))
         if isinstance(node, (Group, Optional)):
-            children = node.children if isinstance(node, Group) else [node.child]
-            subsets = ((child, docs & matches.found[child]) for child in children)
-            parts = ((some, self._score(child, some)) for child, some in subsets if some)
-            scores = self._combine(node, docs, parts)
+            for child in node.children if isinstance(node, Group) else [node.child]:
+                if some := docs & matches.found[child]:
+                    self._combine(node, scores, ids, some, self._score(child, some))
         elif isinstance(node, Text) or (isinstance(node, Tags) and matches.options.scores_tags):
-            terms = ((term, docs & having) for term, having in matches.terms[node].items())
-            parts = ((some, self._score_term(node, term, some)) for term, some in terms if some)
-            scores = self._combine(node, docs, parts)
+            for term, having in matches.terms[node].items():
+                if some := docs & having:
+                    self._combine(node, scores, ids, some, self._score_term(node, term, some))
         elif isinstance(node, (Everything, Missing)) or not (
             self._is_standard or isinstance(node, (Not, Tags))
         ):
-            scores = self._saturate(np.ones(len(docs)), to_ids(docs))
-        else:
-            scores = np.zeros(len(docs))
+            scores = self._saturate(np.ones(len(docs)), ids)
         return node.weight * scores
 
-    def _combine(self, node: Node, docs: BitMap, parts: Iterable[tuple[BitMap, Floats]]) -> Floats:
-        """Add up the scores of subsets of ``docs``. Of alternatives, DISMAX takes the best."""
+    def _combine(self, node: Node, total: Floats, ids: Ids, subset: BitMap, scores: Floats) -> None:
+        """Add the scores of a subset of ``ids``. Of alternatives, DISMAX takes the best."""
         takes_best = self._name == b"DISMAX" and not isinstance(node, Intersection)
-        ids, total = to_ids(docs), np.zeros(len(docs))
-        for subset, scores in parts:
-            at = slice(None) if len(subset) == len(ids) else ids.searchsorted(to_ids(subset))
-            total[at] = np.maximum(total[at], scores) if takes_best else total[at] + scores
-        return total
+        at = slice(None) if len(subset) == len(ids) else ids.searchsorted(to_ids(subset))
+        total[at] = np.maximum(total[at], scores) if takes_best else total[at] + scores
 
     def _score_term(self, node: Node, term: bytes, docs: BitMap) -> Floats:
         self._matches.budget.charge((STEP_NS + SCORE_NS * len(docs)) * max(1, len(self._texts)))
@@ -124,7 +118,7 @@ class _Scorer:
         return self._compute_idf(name_term(node, term)) * self._saturate(counts, ids)
 
     def _count(self, term: bytes, docs: BitMap, ids: Ids) -> Floats:
-        counts = (text.field.weight * text.postings.count(term, docs, ids) for text in self._texts)
+        counts = [text.field.weight * text.postings.count(term, docs, ids) for text in self._texts]
         return sum(counts, np.zeros(len(ids)))
 
     def _compute_idf(self, term: bytes) -> float:
@@ -144,7 +138,7 @@ class _Scorer:
         return counts / (counts + K1 * (0.5 + 0.5 * average)) if self._name == b"BM25" else counts
 
     def _find_lengths(self, ids: Ids) -> Floats:
-        lengths = (text.field.weight * text.lengths.take(ids) for text in self._texts)
+        lengths = [text.field.weight * text.lengths.take(ids) for text in self._texts]
         return sum(lengths, np.zeros(len(ids)))
 
     def _find_top_counts(self) -> Floats:

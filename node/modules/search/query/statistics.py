@@ -69,7 +69,7 @@ async def gather_statistics(
 async def measure_shard(ctx: Context, request: bytes) -> bytes:
     """Return one shard's part of :func:`gather_statistics`."""
     name, text, options = msgpack.decode(request, type=tuple[bytes, bytes, QueryOptions])
-    index = await open_index(ctx, name)
+    index = await open_index(ctx, name, lambda index: index.parse(text, options).fields)
     budget = Budget(ctx, options.timeout_ms)
     terms: dict[Node, dict[bytes, BitMap]] = {
         node: find_terms(index, node, budget)

@@ -1,1 +1,1 @@
-"""FT.SEARCH: its :mod:`.request`, the :mod:`.ranking` and :mod:`.page`, and the :mod:`.command`."""
+"""FT.SEARCH. The :mod:`.command` turns a :mod:`.request` into a :mod:`.page` of :mod:`.hits`."""

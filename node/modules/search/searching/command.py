@@ -9,13 +9,8 @@ from sentrio.node.modules.search import declaration
 from sentrio.node.modules.search.budget import Budget, TooSlow
 from sentrio.node.modules.search.catalog import find_index, open_index
 from sentrio.node.modules.search.query.statistics import gather_statistics
-from sentrio.node.modules.search.searching.page import (
-    Hit,
-    Page,
-    find_page,
-    merge_pages,
-    needs_scores,
-)
+from sentrio.node.modules.search.searching.hits import Hit, Page
+from sentrio.node.modules.search.searching.page import find_page, merge_pages, needs_scores
 from sentrio.node.modules.search.searching.request import Request, parse_request
 
 
@@ -25,7 +20,7 @@ async def search(ctx: Context, name: bytes, text: bytes, args: Arguments) -> Rep
     if ctx.is_sharded:
         page = await _search_cluster(ctx, request)
     else:
-        index = await open_index(ctx, name)
+        index = await open_index(ctx, name, request.list_fields)
         try:
             budget = Budget(ctx, request.options.timeout_ms, is_inline=True)
             page = find_page(ctx, index, request, budget)
@@ -51,7 +46,7 @@ async def _gather_pages(ctx: Context, request: Request) -> list[Page]:
 async def search_shard(ctx: Context, message: bytes) -> bytes:
     """Return one shard's page."""
     request = msgpack.decode(message, type=Request)
-    index = await open_index(ctx, request.index)
+    index = await open_index(ctx, request.index, request.list_fields)
     return msgpack.encode(find_page(ctx, index, request, Budget(ctx, request.options.timeout_ms)))
 
 

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from msgspec import Struct
-
 from sentrio.node.module_api import Context
 from sentrio.node.modules.search.budget import Budget
 from sentrio.node.modules.search.index import READ_NS, Index
 from sentrio.node.modules.search.query.matching import Matches
 from sentrio.node.modules.search.query.nodes import Everything, Query
 from sentrio.node.modules.search.query.scoring import are_scores_equal, compute_scores
+from sentrio.node.modules.search.searching.hits import Hit, Page
 from sentrio.node.modules.search.searching.ranking import (
     list_sort_keys,
     rank_by_field,
@@ -22,25 +21,6 @@ from sentrio.node.modules.search.searching.request import Request
 
 FIELD_NS: Final = 2000
 HITS_PER_CHECK: Final = 64
-
-
-class Hit(Struct, array_like=True, gc=False):
-    """One document. Only what the reply or the merging needs is filled in."""
-
-    doc: int
-    key: bytes
-    content: dict[bytes, bytes]
-    score: float = 0.0
-    distance: float = 0.0
-    sort_key: float | bytes | None = None
-    payload: bytes | None = None
-
-
-class Page(Struct, array_like=True):
-    """Consecutive hits, and the number of all matches."""
-
-    total: int
-    hits: list[Hit]
 
 
 def needs_scores(index: Index, query: Query, request: Request) -> bool:
@@ -55,14 +35,14 @@ def needs_scores(index: Index, query: Query, request: Request) -> bool:
 def find_page(ctx: Context, index: Index, request: Request, budget: Budget) -> Page:
     """Return the requested page or, on a shard, all hits that could end up in or before it."""
     query = index.parse(request.text, request.options)
-    matches = Matches(ctx, index, query, request.options, budget)
     start, stop = request.offset, request.offset + request.count
     is_sharded = ctx.is_sharded
     if is_sharded:
         start, stop = 0, stop if query.knn is None else query.knn.count
-    scores = (
-        compute_scores(matches, request.statistics) if needs_scores(index, query, request) else None
-    )
+    is_scored = needs_scores(index, query, request)
+    limit = stop if request.sort_by is None and not is_scored else None
+    matches = Matches(ctx, index, query, request.options, budget, limit)
+    scores = compute_scores(matches, request.statistics) if is_scored else None
     if request.sort_by is None:
         docs = rank_by_score(matches, scores, stop)[start:]
     else:
@@ -73,7 +53,7 @@ def find_page(ctx: Context, index: Index, request: Request, budget: Budget) -> P
             hit.score = scores.item(matches.docs.rank(hit.doc) - 1)
     if is_sharded or request.with_sort_keys:
         _add_sort_keys(matches, request, hits)
-    return Page(len(matches.docs), hits)
+    return Page(matches.total, hits)
 
 
 def _add_sort_keys(matches: Matches, request: Request, hits: list[Hit]) -> None:

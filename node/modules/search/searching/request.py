@@ -9,6 +9,7 @@ from msgspec import Struct
 from sentrio.node.module_api import Arguments, Context, ReplyError, parse_integer
 from sentrio.node.modules.search.declaration import MAX_RESULTS
 from sentrio.node.modules.search.errors import refuse, take_list
+from sentrio.node.modules.search.index import Index
 from sentrio.node.modules.search.query.options import QueryOptions, make_options, take_option
 from sentrio.node.modules.search.query.statistics import Statistics
 
@@ -40,6 +41,11 @@ class Request(Struct):
     with_payloads: bool = False
     with_sort_keys: bool = False
     statistics: Statistics | None = None
+
+    def list_fields(self, index: Index) -> set[bytes]:
+        """Return the names of the fields whose indexes it reads. Raises ReplyError."""
+        fields = index.parse(self.text, self.options).fields
+        return fields if self.sort_by is None else fields | {self.sort_by}
 
 
 def parse_request(ctx: Context, index: bytes, text: bytes, args: Arguments) -> Request:

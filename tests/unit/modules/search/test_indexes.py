@@ -9,6 +9,10 @@ from typing import Any
 import pytest
 
 from sentrio.modules import Server
+from sentrio.node.engine.component import find_component
+from sentrio.node.module_api.component import Modules
+from sentrio.node.modules.search.catalog import Catalog
+from sentrio.node.modules.search.indexer import MAX_FREED_OBJECTS
 from tests.inprocess import LocalClient, LocalServer
 from tests.modules import finish_tasks
 from tests.wire import OK
@@ -72,6 +76,7 @@ def test_alter_and_info(server: LocalServer, client: LocalClient) -> None:
     fill(client, 3)
     run(client, "HSET k:0 n many")
     run(client, "HSET k:1 g B,a")
+    finish_tasks(server)
     assert run(client, "FT.ALTER i SCHEMA ADD n NUMERIC SORTABLE g TAG") == OK
     assert run(client, "FT.TAGVALS i g") == [b"a", b"b"]
     info = dict(run(server.connect(3), "FT.INFO i").pairs)
@@ -79,6 +84,74 @@ def test_alter_and_info(server: LocalServer, client: LocalClient) -> None:
     assert dict(info[b"Index Errors"].pairs)[b"last indexing error key"] == b"k:0"
     attribute = b"identifier n attribute n type NUMERIC SORTABLE UNF"
     assert run(client, "FT.INFO i")[7][1] == attribute.split()
+
+
+def test_only_queries_that_need_an_added_field_wait_for_it(
+    server: LocalServer, client: LocalClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fill(client, 100)
+    run(client, "HSET k:7 n 5 g x body common")
+    finish_tasks(server)
+    seconds = count()
+    monkeypatch.setattr(Server, "monotonic", lambda _: next(seconds))  # every wait times out
+    run(client, "CONFIG SET search-build-timeout 1")
+    run(client, "FT.ALTER i SCHEMA ADD n NUMERIC")
+    run(client, "FT.ALTER i SCHEMA ADD g TAG SORTABLE")
+    run(client, "HSET k:8 t rare")
+    assert run(client, "FT.SEARCH i common LIMIT 0 0 TIMEOUT 0") == [99]
+    assert run(client, "FT.SEARCH i word7 RETURN 1 n TIMEOUT 0") == [1, b"k:7", [b"n", b"5"]]
+    assert run(client, "FT.AGGREGATE i rare LOAD 1 t TIMEOUT 0") == [1, [b"t", b"rare"]]
+    for line in (
+        "FT.SEARCH i @g:{x}",
+        "FT.SEARCH i * FILTER n 1 9",
+        "FT.SEARCH i * SORTBY g",
+        "FT.AGGREGATE i * GROUPBY 1 @n",
+        "FT.TAGVALS i g",
+    ):
+        assert "still being built" in repr(run(client, line))
+    finish_tasks(server)
+    assert run(client, "FT.SEARCH i @g:{x} FILTER n 1 9 NOCONTENT TIMEOUT 0") == [1, b"k:7"]
+    run(client, "FT.ALTER i SCHEMA ADD body TEXT")
+    assert "still being built" in repr(run(client, "FT.SEARCH i common"))
+
+
+def test_a_transaction_waits_for_a_build_no_longer_than_for_a_query(
+    client: LocalClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fill(client, 100)
+    run(client, "CONFIG SET search-build-timeout 0")
+    seconds = count()
+    monkeypatch.setattr(Server, "monotonic", lambda _: next(seconds))
+    client("MULTI")
+    run(client, "FT.SEARCH i *")
+    assert "still being built" in repr(client("EXEC"))
+
+
+@pytest.mark.parametrize("line", ["FT.DROPINDEX i", "FLUSHALL ASYNC", "SWAPDB 0 1"])
+def test_a_large_index_is_freed_in_steps(
+    server: LocalServer, client: LocalClient, line: str
+) -> None:
+    fill(client, 0)
+    client("HSET", "k:long", "t", " ".join(f"w{number}" for number in range(20_000)))
+    finish_tasks(server)
+    search = find_component(server.engine.components, Modules).loaded["search"].server
+    terms = search.state(Catalog).indexers[b"i"].index.texts[b"t"].postings.terms
+    assert run(client, line) == OK
+    assert len(terms) == 20_000
+    finish_tasks(server)
+    assert len(terms) <= MAX_FREED_OBJECTS
+
+
+def test_cursors_cannot_evict_all_keys(server: LocalServer, client: LocalClient) -> None:
+    fill(client, 0)
+    for number in range(100):
+        client("HSET", f"k:{number}", "blob", bytes(10_000))
+    limit = int(server.info()["used_memory"]) + 4_000_000
+    run(client, f"CONFIG SET maxmemory-policy allkeys-lru maxmemory {limit}")
+    replies = [run(client, "FT.AGGREGATE i * LOAD * WITHCURSOR COUNT 1") for _ in range(12)]
+    assert isinstance(replies[0], list)
+    assert "open cursors would hold more than" in repr(replies[-1])
+    assert client("DBSIZE") == 100
 
 
 def test_filter_and_special_fields(client: LocalClient) -> None:

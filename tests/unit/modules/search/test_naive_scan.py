@@ -65,8 +65,13 @@ class Experiment:
 
     def create_index(self) -> None:
         kind, root = ("JSON", "$.") if self.is_json else ("HASH", "")
-        fields = f"{root}t AS t TEXT {root}g AS g TAG SEPARATOR , {root}n AS n NUMERIC"
-        assert self.client(*f"FT.CREATE i ON {kind} PREFIX 1 k SCHEMA {fields}".split()) == OK
+        fields = [f"{root}t AS t TEXT", f"{root}g AS g TAG SEPARATOR ,", f"{root}n AS n NUMERIC"]
+        first, *others = self.random.sample(fields, len(fields))
+        assert self.client(*f"FT.CREATE i ON {kind} PREFIX 1 k SCHEMA {first}".split()) == OK
+        for field in others:
+            if self.random.random() < 0.5:
+                finish_tasks(self.server)
+            assert self.client(*f"FT.ALTER i SCHEMA ADD {field}".split()) == OK
 
     def pick_key(self) -> str:
         return f"{self.random.choice('kkkx')}{self.random.randrange(30)}"
@@ -104,6 +109,9 @@ class Experiment:
                 self.client("SWAPDB", 0, 1)
             case 3:
                 self.evict()
+            case 4 | 5 | 6:
+                assert self.client("FT.DROPINDEX", "i") == OK
+                self.create_index()
             case draw if draw < 15:
                 finish_tasks(self.server)
 
@@ -160,7 +168,7 @@ def compute_bm25(documents: dict[bytes, Document], word: str) -> dict[bytes, flo
 def test_queries_equal_a_scan(
     is_json: bool, rounds: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name, value in {"MIN_SPLIT_DOCS": 2, "BALANCE_INTERVAL": 2, "MAX_BINS": 8}.items():
+    for name, value in {"MIN_SPLIT_DOCS": 2, "FEW_DOCS": 2, "MAX_BINS": 8}.items():
         monkeypatch.setattr(numeric, name, value)
     monkeypatch.chdir(tmp_path)
     config = b"enable-debug-command yes\nmaxmemory-policy allkeys-random\nslow-read-threshold -1"

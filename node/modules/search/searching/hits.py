@@ -1,0 +1,24 @@
+"""The result of a search, as the shards send it to the coordinator."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+
+class Hit(Struct, array_like=True, gc=False):
+    """One document. Only what the reply or the merging needs is filled in."""
+
+    doc: int
+    key: bytes
+    content: dict[bytes, bytes]
+    score: float = 0.0
+    distance: float = 0.0
+    sort_key: float | bytes | None = None
+    payload: bytes | None = None
+
+
+class Page(Struct, array_like=True):
+    """Consecutive hits, and the number of all matches."""
+
+    total: int
+    hits: list[Hit]
