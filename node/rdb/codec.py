@@ -114,7 +114,6 @@ class Codecs:
         if name not in self._by_module:
             raise ValueError(
                 f"The RDB file contains module data I can't load: no matching module type '{name}'"
-                " (its module needs --loadmodule)"
             )
         source.at = start  # The codec needs the version in the same number.
         return self._by_module[name]
