@@ -14,7 +14,7 @@ from sentrio.node.module_api import ReplyError, Server, parse_float
 from sentrio.node.modules.search.deadlines import Deadlines
 from sentrio.node.modules.search.expressions import is_true
 from sentrio.node.modules.search.index import Index
-from sentrio.node.modules.search.schema import Schema
+from sentrio.node.modules.search.schema import Field, Schema
 from sentrio.node.modules.search.source import Source, read_source
 
 SCAN_COUNT: Final = 32
@@ -52,12 +52,13 @@ class Indexer:
 
     def extend(self, definition: bytes, schema: Schema) -> None:
         """Adopt a definition with further fields, and scan all keys again."""
+        is_complete = bool(self.added) or not self.is_scanning
+        has_skipped = b"SKIPINITIALSCAN" in self.index.schema.flags
         fields = self.index.extend(schema)
-        # A TEXT field affects queries that do not name it: their words, and all scores.
-        if (self.is_scanning and not self.added) or any(each.type == "TEXT" for each in fields):
-            self.added.clear()
-        else:
+        if is_complete and not has_skipped and all(_is_separate(schema, each) for each in fields):
             self.added.update([each.name for each in fields])
+        else:
+            self.added.clear()
         self.definition = definition
         self.is_scanning = True
         self._found.clear()
@@ -178,6 +179,14 @@ class Indexer:
     @property
     def memory(self) -> int:
         return self.index.memory + self._deadlines.memory
+
+
+def _is_separate(schema: Schema, field: Field) -> bool:
+    """Return whether a field affects only the queries that name it. TEXT changes all scores."""
+    special = [schema.language_field, schema.score_field]
+    if schema.filter is not None:
+        special += schema.filter.properties
+    return field.type != "TEXT" and field.name not in special
 
 
 def _passes_filter(schema: Schema, key: bytes, source: Source) -> bool:

@@ -16,6 +16,8 @@ from sentrio.node.modules.search.vectors.segment import Neighbors, Segment, esti
 # Smaller graphs would shorten both pauses, but a query has to search each graph.
 MAX_GRAPH_ROWS: Final = 1 << 17
 MAX_GRAPH_ELEMENTS: Final = 1 << 26
+# Relative to a vector's length. Embeddings of the same text often differ by rounding.
+COPY_TOLERANCE: Final = 3e-4
 TOMBSTONE: Final = -1
 FIRST_RANGE_COUNT: Final = 32
 ROWS_PER_CANDIDATE: Final = 24  # a scan of so many rows takes about as long as one unit of `ef`
@@ -43,7 +45,11 @@ class GraphSegment(Segment):
         self._unfiltered.efSearch = count
         query = vector.astype(np.float32)[None]
         _, (rows,) = self._graph.search(query, count, params=self._unfiltered)
-        return bool(rows[-1] < 0 or (self._matrix.take(rows, 0) != vector).any())
+        if rows[-1] < 0:
+            return True
+        differences = self._matrix.take(rows, 0) - vector
+        farthest = np.vecdot(differences, differences).max()
+        return bool(farthest > COPY_TOLERANCE**2 * vector.dot(vector))
 
     def _store(self, vector: Floats) -> None:
         self._graph.add(vector.astype(np.float32)[None])

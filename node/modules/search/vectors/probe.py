@@ -21,10 +21,13 @@ def prepare(vector: Floats, metric: bytes) -> tuple[Floats, bool]:
     """Return a vector in the form that is compared, and whether a graph can handle it."""
     wide = vector.astype(np.float64)
     norm = sqrt(wide.dot(wide))
-    if metric == b"COSINE" and norm > 0:
-        # An infinite element becomes NaN, or its vector would be the nearest to half of all others.
-        return (wide / norm).astype(vector.dtype), norm < inf
-    return vector, norm < MAX_GRAPH_NORM
+    if metric != b"COSINE":
+        return vector, norm < MAX_GRAPH_NORM
+    if not 0 < norm < inf and wide.any():
+        # The squares are out of range. An infinite element becomes NaN, and so do the distances.
+        wide /= abs(wide).max()
+        norm = sqrt(wide.dot(wide))
+    return (wide / (norm or 1)).astype(vector.dtype), norm < inf
 
 
 @dataclass(slots=True)

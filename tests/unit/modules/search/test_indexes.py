@@ -115,6 +115,19 @@ def test_only_queries_that_need_an_added_field_wait_for_it(
     assert "still being built" in repr(run(client, "FT.SEARCH i common"))
 
 
+@pytest.mark.parametrize("option", ["SKIPINITIALSCAN", "FILTER exists(@n)"])
+def test_all_queries_wait_if_an_added_field_changes_the_documents(
+    server: LocalServer, client: LocalClient, option: str
+) -> None:
+    for number in range(300):
+        client("HSET", number, "g", "x", "price", 1)
+    run(client, f"FT.CREATE i {option} SCHEMA g TAG")
+    finish_tasks(server)
+    assert run(client, "FT.SEARCH i @g:{x} LIMIT 0 0") == [0]
+    run(client, "FT.ALTER i SCHEMA ADD price AS n NUMERIC")
+    assert run(client, "FT.SEARCH i @g:{x} LIMIT 0 0") == [300]
+
+
 def test_a_transaction_waits_for_a_build_no_longer_than_for_a_query(
     client: LocalClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -148,13 +148,16 @@ def test_equal_and_extreme_vectors_are_all_found(metric: str) -> None:
         assert [len(model.search(query, count=count)) for count in (70, 300)] == [70, 300]
 
 
-def test_copies_of_one_vector_trap_no_search(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("noise", [0, 1e-6])
+def test_copies_trap_no_search(noise: float, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(graph, "MAX_GRAPH_ROWS", 4096)
     model = Model("HNSW")
     frequent = model.draw()
     for doc in range(3000):
-        model.index.add(doc, [frequent if doc % 3 == 0 else model.draw()])
+        vector = model.draw()
+        model.index.add(doc, [vector if doc % 3 else frequent + noise * vector])
     model.work()
+    assert sum(each.live for each in model.index._graphs) < 2100
     for _ in range(200):
         blob = model.draw().tobytes()
         found, exact = (
@@ -162,6 +165,14 @@ def test_copies_of_one_vector_trap_no_search(monkeypatch: pytest.MonkeyPatch) ->
             for attributes in ({}, {"hybrid_policy": b"adhoc_bf"})
         )
         assert min(found.values()) <= max(exact.values())
+
+
+@pytest.mark.parametrize("length", [1e-200, 1e200])
+def test_the_cosine_does_not_depend_on_the_length(length: float) -> None:
+    model = Model("FLAT", "COSINE", "FLOAT64")
+    vector = model.draw()
+    model.index.add(0, [vector * length])
+    assert model.search(vector, count=1) == {0: pytest.approx(0)}
 
 
 def test_an_infinite_vector_has_no_cosine() -> None:
