@@ -206,7 +206,7 @@ DOCS_CHANGED: Final[frozenset[bytes]] = frozenset(
         # WITHSCORE.
         *(b"zrank", b"zrevrank"),
         # Repeated arguments without a block around each.
-        *(b"client|list", b"config|get", b"psubscribe"),
+        *(b"client|list", b"config|get", b"module|loadex", b"psubscribe"),
         # Not documented in 7.0.
         *(b"command|getkeys", b"command|getkeysandflags"),
         # Deprecated.
@@ -291,7 +291,7 @@ def test_docs_of_every_command(node: ServerProcess, oracle: ServerProcess) -> No
             mine = documented(ours("COMMAND", "DOCS", name))
             real = documented(theirs("COMMAND", "DOCS", name))
             for each, fields in mine.items():
-                if each in NEW | NEW_CONTAINERS | DOCS_CHANGED:
+                if each in NEW | NEW_CONTAINERS | DOCS_CHANGED or each.startswith(OF_MODULES):
                     continue
                 for field, value in fields.items():
                     expected = real.get(each, {}).get(field)

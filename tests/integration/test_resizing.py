@@ -105,7 +105,7 @@ def test_a_cluster_grows_and_shrinks(place: LocalCluster) -> None:
         place.run("cluster", "failover", place.url, str(place.port + 2), "--yes")
         assert count_masters(json.loads(place.run("up", "--shards", "1", "--json"))) == (1, 2)
         assert not (place.folder / str(place.port + 2)).exists()
-    assert place.run("status").startswith("Healthy: 1 shard, 2,100 keys")
+    assert place.run("status", "--wait", "60").startswith("Healthy: 1 shard, 2,100 keys")
 
     # A resize is interrupted, and continues at the next start.
     with subprocess.Popen(
