@@ -86,6 +86,11 @@ class VectorSet(Store):
         )
 
     def search(self, blob: bytes) -> Any:
+        return self._client("VSIM", "set", "FP32", blob, "COUNT", K, "EF", self.ef)
+
+
+class UnthreadedVectorSet(VectorSet):
+    def search(self, blob: bytes) -> Any:
         return self._client("VSIM", "set", "FP32", blob, "COUNT", K, "EF", self.ef, "NOTHREAD")
 
 
@@ -95,8 +100,8 @@ def run(servers: Servers, vectors: int, rounds: int) -> Iterator[Table]:
 
     The embeddings are those of all-MiniLM-L6-v2, and the queries are 1,000 other sentences. Both
     graphs have the default parameters. Each server searches with the lowest effort (EF) that gives
-    a recall of 98%, and Redis with NOTHREAD, which saves it starting a thread for each query. One
-    client sends the queries without pipelining.
+    a recall of 98%. By default Redis starts a thread for each query, so it is also measured with
+    NOTHREAD. One client sends the queries without pipelining.
     """
     report_progress("embeddings")
     queries, data = np.split(load_embeddings(vectors + QUERIES), [QUERIES])
@@ -117,9 +122,12 @@ def run(servers: Servers, vectors: int, rounds: int) -> Iterator[Table]:
         building = processor_seconds([node]), processor_seconds([redis])
         report_progress("queries")
         our_recall, their_recall = (store.tune(truth) for store in stores)
-        ours, theirs = measure_medians(Store.measure_rate, stores, rounds)
+        unthreaded = UnthreadedVectorSet(redis, their_client, blobs)
+        unthreaded.ef = stores[1].ef
+        ours, theirs, inline = measure_medians(Store.measure_rate, [*stores, unthreaded], rounds)
     rows = [
         Measurement("queries per processor second", "/s", ours, theirs, min_ratio(1.0)),
+        Measurement("the same, with NOTHREAD", "/s", ours, inline, min_ratio(1.0)),
         Measurement(
             "recall", "%", our_recall, their_recall, Target("value", "min", MIN_RECALL_PERCENT)
         ),

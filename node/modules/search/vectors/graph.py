@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import Any, Final
 
 import faiss
@@ -23,6 +24,13 @@ FIRST_RANGE_COUNT: Final = 32
 ROWS_PER_CANDIDATE: Final = 24  # a scan of so many rows takes about as long as one unit of `ef`
 
 
+@lru_cache(maxsize=64)
+def _make_unfiltered(ef: int) -> faiss.SearchParametersHNSW:
+    parameters = faiss.SearchParametersHNSW()
+    parameters.efSearch = ef
+    return parameters
+
+
 class GraphSegment(Segment):
     """Searches its graph, or scans if that is cheaper or the graph yields too few documents."""
 
@@ -34,7 +42,6 @@ class GraphSegment(Segment):
         self._graph: Any = faiss.IndexHNSWFlat(options.dimensions, options.m, metric)
         self._graph.hnsw.efConstruction = max(options.ef_construction, options.m)
         self._storage: Any = faiss.downcast_index(self._graph.storage)
-        self._unfiltered = faiss.SearchParametersHNSW()
         self._is_rounded = options.dtype is not np.float32
 
     def accepts(self, vector: Floats) -> bool:
@@ -42,9 +49,8 @@ class GraphSegment(Segment):
         count = self._options.m
         if self.size < count:
             return True
-        self._unfiltered.efSearch = count
         query = vector.astype(np.float32)[None]
-        _, (rows,) = self._graph.search(query, count, params=self._unfiltered)
+        _, (rows,) = self._graph.search(query, count, params=_make_unfiltered(count))
         if rows[-1] < 0:
             return True
         differences = self._matrix.take(rows, 0) - vector
@@ -89,13 +95,14 @@ class GraphSegment(Segment):
         self, probe: Probe, count: int, ef: int, eligible: NDArray[np.bool_] | None
     ) -> tuple[list[float], list[int]]:
         """Return the distances and the documents of up to ``count`` rows, closest first."""
-        parameters = self._unfiltered
-        if eligible is not None:
+        if eligible is None:
+            parameters = _make_unfiltered(ef)
+        else:
             bitmap = np.packbits(eligible, bitorder="little")
             # These forms keep their arguments alive, but faiss's type stubs lack them.
             selector = faiss.IDSelectorBitmap(bitmap)  # type: ignore[call-arg, arg-type]
             parameters = faiss.SearchParametersHNSW(sel=selector)  # type: ignore[call-arg]
-        parameters.efSearch = ef
+            parameters.efSearch = ef
         query = probe.vector.astype(np.float32, copy=False)
         scores, rows = np.empty(count, np.float32), np.empty(count, np.int64)
         # `search` would check and convert these arrays again.
