@@ -111,7 +111,8 @@ class SearchWorkload(Workload):
         found[ALL_HASHES].update(hashes)
         for kind, command in zip(KINDS, ("HGET", "JSON.GET"), strict=True):
             keys = await deployment.call(master, "KEYS", b"{?}%b:*" % kind)
-            prices = await deployment.ask(master, *((command, key, "price") for key in keys))
+            # One by one: each may wait for a slow child, so a pipeline could time out.
+            prices = [await deployment.call(master, command, key, "price") for key in keys]
             pairs = zip(keys, prices, strict=True)
             found[kind].update(key for key, price in pairs if int(price or 0) >= MIN_PRICE)
 
