@@ -103,11 +103,13 @@ class Acknowledgements(Component):
     # Writes are refused while there are too few replicas.
 
     def count_good(self) -> int:
-        """Return the number of replicas that sent something within ``min-replicas-max-lag``."""
+        """Return how many replicas have not diverged, and lag at most ``min-replicas-max-lag``."""
         # In whole seconds, like the lag that INFO reports.
         since = (self.engine.keyspace.now - self._max_lag_ms) // 1000
         return sum(
-            replica.streaming and replica.session.last_read_ms // 1000 >= since
+            replica.streaming
+            and not replica.has_diverged
+            and replica.session.last_read_ms // 1000 >= since
             for replica in self._feed.replicas.values()
         )
 

@@ -114,7 +114,7 @@ def test_full_resync(server: ServerProcess) -> None:
     server.call("DEL", "replicated")
 
 
-def test_a_replica_without_the_module_does_not_count_for_wait() -> None:
+def test_a_replica_without_the_module_is_not_counted() -> None:
     with (
         ServerProcess(NODE, *DIRECTIVES) as master,
         ServerProcess(NODE, "--replicaof", master.host, str(master.port)) as replica,
@@ -126,6 +126,9 @@ def test_a_replica_without_the_module_does_not_count_for_wait() -> None:
         client("TALLY.ADD", "votes", "tea")
         wait_until(lambda: replica.info()["slave_failed_commands"] == "1", "the failure")
         assert client("WAIT", 1, 200) == 0
+        client("CONFIG", "SET", "min-replicas-to-write", 1)
+        wait_until(lambda: master.info()["min_slaves_good_slaves"] == "0", "the master to know")
+        assert client("SET", "a", 1) == Error(b"NOREPLICAS Not enough good replicas to write.")
 
 
 def test_slot_moves() -> None:
