@@ -32,7 +32,7 @@ ORDER: Final = {
 }
 TEXT: Final = json.dumps(ORDER, separators=(",", ":"))
 SPACED: Final = json.dumps(ORDER)  # as redis-py sends it
-ESCAPED: Final = TEXT.replace("London", r"K\u00f6ln")  # has to be parsed and written again
+ESCAPED: Final = SPACED.replace("London", r"K\u00f6ln")  # and as it sends letters outside ASCII
 KEY: Final = "key:__rand_int__"
 
 
@@ -82,7 +82,7 @@ def run(servers: Servers, rounds: int, seconds: float) -> Iterator[Table]:
     cases = [
         ("JSON.SET", ["SET", KEY, TEXT], max_ratio(4.0)),
         ("JSON.SET, with spaces", ["SET", KEY, SPACED], max_ratio(4.0)),
-        ("JSON.SET, with a Unicode escape", ["SET", KEY, ESCAPED], None),
+        ("JSON.SET, with a Unicode escape", ["SET", KEY, ESCAPED], max_ratio(4.0)),
         ("JSON.GET", ["GET", KEY], max_ratio(4.0)),
     ]
     with ServerProcess(ours) as first, ServerProcess(ours) as second:

@@ -1,27 +1,37 @@
 """Validates common JSON without creating objects, which is most of what parsing costs.
 
-The scanner accepts only text that is already canonical (:mod:`.text`) or, if ``spaced``, has a
-space after its commas and colons, as Python's `json` writes it. It leaves the rest to the parser,
-whether valid or not: exponents, long numbers, Unicode escapes, and names that may occur twice.
+In the same pass, the scanner makes the text canonical (:mod:`.text`) where the usual encoders
+differ from that: it drops a space after commas and colons, and decodes needless escapes. It leaves
+the rest to the parser, whether valid or not: other whitespace, exponents, long numbers, and names
+that may occur twice.
 
 Each ``_skip`` function takes the position at which something starts, and returns the position after
-it, or UNSURE. The text gets a final NUL, which is valid nowhere. UNSURE is an index of that byte,
-so neither the end nor a failure needs a test of its own.
+it, or UNSURE. The text is padded with NULs, which are valid nowhere. UNSURE is the index of one, so
+neither the end nor a failure needs a test of its own.
 """
 
 from __future__ import annotations
 
-from typing import Final
+from string import hexdigits
+from typing import Final, final
 
-from librt.strings import BytesWriter
-from mypy_extensions import i64, u8
+from librt.strings import BytesWriter, read_i16_le, read_i64_le, write_i64_le
+from mypy_extensions import i64, mypyc_attr, u8
 
 UNSURE: Final[i64] = -1
+WORD_BYTES: Final = 8
+ONES: Final[i64] = 0x0101_0101_0101_0101
+PADDING: Final = bytes(WORD_BYTES)
 MAX_SCANNED_DEPTH: Final = 16
 MAX_MEMBERS: Final = 64  # beyond this, the search for a repeated name would take quadratic time
 MAX_INTEGER_DIGITS: Final = 18  # always fit in 64 bits
 MAX_FLOAT_DIGITS: Final = 15  # always survive a round trip through a double
 MAX_LEADING_ZEROS: Final = 4  # after the point; a smaller number is written with an exponent
+GOLDEN_RATIO: Final = 0x9E3779B1  # the factor of Fibonacci hashing
+HIGH_SURROGATES: Final = 0xD800
+LOW_SURROGATES: Final = 0xDC00
+END_OF_SURROGATES: Final = 0xE000
+HEX_VALUES: Final = bytes(int(chr(n), 16) if chr(n) in hexdigits else 0xFF for n in range(256))
 
 
 def compact(text: bytes) -> bytes | None:
@@ -30,37 +40,39 @@ def compact(text: bytes) -> bytes | None:
     >>> compact(b'{"a b": [1.5, null]}'), compact(b"1.50"), compact(b"[1,]")
     (b'{"a b":[1.5,null]}', None, None)
     """
-    terminated = text + b"\0"
-    is_compact = _skip_value(terminated, 0, 0, False) == len(text)  # stops at the first space
-    if not is_compact and _skip_value(terminated, 0, 0, True) != len(text):
+    padded = text + PADDING
+    out = _Output()
+    length: i64 = len(text)
+    if _skip_value(padded, 0, 0, out) != length:
         return None
     if not text.isascii():
         try:
             text.decode()
         except UnicodeDecodeError:
             return None
-    return text if is_compact else _remove_spaces(text)
+    if not out.consumed:
+        return text
+    out.omit(padded, length, length)
+    return out.writer.getvalue()
 
 
-def _remove_spaces(text: bytes) -> bytes:
-    out = BytesWriter()
-    in_string = False
-    at: i64 = 0
-    length: i64 = len(text)
-    while at < length:
-        byte = u8(text[at])
-        at += 1
-        if byte <= ord('"'):
-            if byte == ord('"'):
-                in_string = not in_string
-            elif not in_string:
-                continue
-        elif byte == ord("\\"):
-            out.append(byte)
-            byte = u8(text[at])
-            at += 1
-        out.append(byte)
-    return out.getvalue()
+@final
+@mypyc_attr(acyclic=True, free_list_len=1)
+class _Output:
+    """The canonical form of the first ``consumed`` bytes. Nothing is copied until they differ."""
+
+    def __init__(self) -> None:
+        self.writer = BytesWriter()
+        self.consumed: i64 = 0
+
+    def omit(self, text: bytes, start: i64, end: i64) -> None:
+        """Copy the text up to ``start``, and continue at ``end``."""
+        writer, at = self.writer, self.consumed
+        while at < start:  # a slice would allocate
+            write_i64_le(writer, read_i64_le(text, at))
+            at += WORD_BYTES
+        writer.truncate(i64(len(writer)) - (at - start))
+        self.consumed = end
 
 
 def _skip_word(text: bytes, at: i64, word: bytes) -> i64:
@@ -94,74 +106,134 @@ def _skip_number(text: bytes, at: i64) -> i64:
     return UNSURE if end - fraction > 1 and text[end - 1] == ord("0") else end
 
 
-def _skip_string(text: bytes, at: i64) -> i64:
-    while True:
-        at += 1
-        byte: i64 = text[at]
-        if byte > ord("\\"):  # most letters
-            continue
-        if byte == ord('"'):
-            return at + 1
-        if byte < ord(" "):
+def _skip_string(text: bytes, at: i64, out: _Output) -> i64:
+    at = _skip_unescaped(text, at + 1)
+    while text[at] != ord('"'):
+        at = _skip_escape(text, at, out) if text[at] == ord("\\") else UNSURE
+        if at == UNSURE:
             return UNSURE
-        if byte == ord("\\"):
-            at += 1
-            if text[at] not in b'"\\bfnrt':
-                return UNSURE
+        at = _skip_unescaped(text, at)
+    return at + 1
 
 
-def _skip_value(text: bytes, at: i64, depth: i64, spaced: bool) -> i64:
+def _skip_unescaped(text: bytes, at: i64) -> i64:
+    """Go to the next quote, backslash or control character, testing a word of bytes at a time.
+
+    Subtracting N from an ASCII byte sets its top bit if it was below N. The borrow can spoil only
+    later bytes. Flipping bit 1 turns the quote into 0x20, next to the control characters.
+    """
+    while True:
+        word = read_i64_le(text, at)
+        below = (word ^ 0x02 * ONES) - 0x21 * ONES | (word ^ i64(0x5C) * ONES) - ONES
+        found = (below & ~word) >> 7 & ONES
+        if found:
+            preceding = found - 1 & ~found & ONES
+            return at + (preceding * ONES >> 56 & 7)  # the product sums the bytes
+        at += WORD_BYTES
+
+
+def _skip_escape(text: bytes, at: i64, out: _Output) -> i64:
+    if text[at + 1] == ord("/"):
+        out.omit(text, at, at + 1)
+        return at + 2
+    if text[at + 1] != ord("u"):
+        return at + 2 if text[at + 1] in b'"\\bfnrt' else UNSURE
+    code, end = _read_code_unit(text, at), at + 6
+    if code >= HIGH_SURROGATES and code < END_OF_SURROGATES:
+        low = _read_code_unit(text, end)
+        if code >= LOW_SURROGATES or low < LOW_SURROGATES or low >= END_OF_SURROGATES:
+            return UNSURE
+        code = 0x10000 + (code - HIGH_SURROGATES << 10) + low - LOW_SURROGATES
+        end += 6
+    if code < ord(" ") or code == ord('"') or code == ord("\\"):
+        return UNSURE
+    out.omit(text, at, end)
+    _write_utf8(out.writer, code)
+    return end
+
+
+def _read_code_unit(text: bytes, at: i64) -> i64:
+    r"""Return the number in ``\uXXXX``, or -1 if there is something else."""
+    if text[at] != ord("\\") or text[at + 1] != ord("u"):
+        return -1
+    code: i64 = 0
+    for position in range(at + 2, at + 6):
+        digit: i64 = HEX_VALUES[text[position]]
+        if digit > 15:
+            return -1
+        code = code << 4 | digit
+    return code
+
+
+def _write_utf8(writer: BytesWriter, code: i64) -> None:
+    """Write ``chr(code).encode()`` without creating either object."""
+    if code < 0x80:
+        writer.append(u8(code))
+        return
+    following: i64 = 1 if code < 0x800 else 2 if code < 0x10000 else 3
+    writer.append(u8((i64(0xFF80) >> following | code >> 6 * following) & 0xFF))
+    while following:
+        following -= 1
+        writer.append(u8(0x80 | code >> 6 * following & 0x3F))
+
+
+def _skip_value(text: bytes, at: i64, depth: i64, out: _Output) -> i64:
     byte: i64 = text[at]
     if byte == ord('"'):
-        return _skip_string(text, at)
+        return _skip_string(text, at, out)
     if byte <= ord("9"):
         return _skip_number(text, at)
     if byte == ord("{") and depth < MAX_SCANNED_DEPTH:
-        return _skip_object(text, at, depth + 1, spaced)
+        return _skip_object(text, at, depth + 1, out)
     if byte == ord("[") and depth < MAX_SCANNED_DEPTH:
-        return _skip_array(text, at, depth + 1, spaced)
+        return _skip_array(text, at, depth + 1, out)
     if byte == ord("n"):
         return _skip_word(text, at, b"null")
     return _skip_word(text, at, b"true" if byte == ord("t") else b"false")
 
 
-def _skip_separator(text: bytes, at: i64, spaced: bool) -> i64:
-    return at + 2 if spaced and text[at + 1] == ord(" ") else at + 1
+def _skip_separator(text: bytes, at: i64, out: _Output) -> i64:
+    if text[at + 1] != ord(" "):
+        return at + 1
+    out.omit(text, at + 1, at + 2)
+    return at + 2
 
 
-def _skip_array(text: bytes, at: i64, depth: i64, spaced: bool) -> i64:
+def _skip_array(text: bytes, at: i64, depth: i64, out: _Output) -> i64:
     if text[at + 1] == ord("]"):
         return at + 2
-    at = _skip_value(text, at + 1, depth, spaced)
+    at = _skip_value(text, at + 1, depth, out)
     while text[at] == ord(","):
-        at = _skip_value(text, _skip_separator(text, at, spaced), depth, spaced)
+        at = _skip_value(text, _skip_separator(text, at, out), depth, out)
     return at + 1 if text[at] == ord("]") else UNSURE
 
 
-def _skip_object(text: bytes, start: i64, depth: i64, spaced: bool) -> i64:
+def _skip_object(text: bytes, start: i64, depth: i64, out: _Output) -> i64:
     name = start + 1
     if text[name] == ord("}"):
         return name + 1
     seen: i64 = 0  # a Bloom filter of the names
-    for _ in range(i64(MAX_MEMBERS)):
+    for _member in range(i64(MAX_MEMBERS)):  # mypyc would box a variable named `_`
         if text[name] != ord('"'):
             break
-        at = _skip_string(text, name)
-        if text[at] != ord(":"):
+        at = _skip_string(text, name, out)
+        if text[at] != ord(":") or out.consumed > name:  # an escape could hide a repeated name
             break
         bits = _hash_name(text, name, at)
         if seen & bits == bits and text.find(text[name : at + 1], start, name) >= 0:
             break
         seen |= bits
-        at = _skip_value(text, _skip_separator(text, at, spaced), depth, spaced)
+        at = _skip_value(text, _skip_separator(text, at, out), depth, out)
         if text[at] != ord(","):
             return at + 1 if text[at] == ord("}") else UNSURE
-        name = _skip_separator(text, at, spaced)
+        name = _skip_separator(text, at, out)
     return UNSURE
 
 
 def _hash_name(text: bytes, start: i64, end: i64) -> i64:
-    """Return two bits, chosen by the length and the first and last letters of a quoted name."""
-    first: i64 = text[start + 1]
+    """Return three bits, chosen by the length and the first and last letters of a quoted name."""
+    first: i64 = i64(read_i16_le(text, start + 1))
     last: i64 = text[end - 2]
-    return i64(1) << (first + 5 * (end - start) & 31) | i64(1) << 31 + (first + 3 * last & 31)
+    mixed = ((first << 16) + last + end - start) * GOLDEN_RATIO
+    bit: i64 = 1
+    return bit << (mixed >> 24 & 63) | bit << (mixed >> 30 & 63) | bit << (mixed >> 36 & 63)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Sequence
+from itertools import product
 from typing import Final
 
 import pytest
@@ -51,7 +52,7 @@ trees = st.recursive(
     lambda children: st.lists(children) | st.dictionaries(strings, children),
     max_leaves=8,
 )
-texts = trees.map(lambda tree: json.dumps(tree, ensure_ascii=False).encode())
+texts = st.builds(json.dumps, trees, ensure_ascii=st.booleans()).map(str.encode)
 
 
 @pytest.fixture(scope="module")
@@ -74,10 +75,24 @@ def attempt(client: LocalClient, *words: Argument) -> Reply:
 @given(mutate(texts, TEXT_TOKENS))
 @example([b'{"a":1,"b":{},"a":2}', b"-0", b"-0.0", b"0.000001", b"0.00001", b"1.10", b"9" * 20])
 @example([b"0.10000000000000001", b'["\\\\", " "]', b'"\xed\xa0\x80"', b"", b"1 2", b'"\\'])
+@example([rb'{"a":1,"\u0061":2}', rb'{"\/":1,"/":2}', rb'"\u0022"', rb'"\u005C"', rb'"\u000a"'])
+@example([rb'"\ud83d"', rb'"\ud83d\u0041"', rb'"\ude00\ude00"', rb'"\u00g0"', rb'"\ud83d\u'])
 def test_the_scanner_agrees_with_the_parser(variants: list[bytes]) -> None:
     for text in variants:
         result = compact(text)
         assert result is None or result == serialize(parse(text))
+
+
+@pytest.mark.parametrize("character", "\x7f\x80\u07ff\u0800\ud7ff\ue000\uffff\U00010000\U0010ffff")
+def test_the_scanner_decodes_escapes(character: str) -> None:
+    text = json.dumps({"a": [f"x{character}/", 1], "b": character * 9}).replace("/", r"\/").encode()
+    assert compact(text) == serialize(parse(text))
+
+
+def test_the_scanner_sees_each_byte_at_each_place_in_a_word() -> None:
+    for byte, place in product(range(128), range(10)):
+        text = '"{}é{}#]"'.format("x" * place, chr(byte)).encode()
+        assert compact(text) == (None if byte < 32 or byte in b'"\\' else text)
 
 
 @given(trees)
