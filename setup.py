@@ -98,6 +98,7 @@ CORE = [
     "sentrio/node/modules/json/text.py",
     "sentrio/node/modules/json/tree.py",
     "sentrio/node/modules/search/budget.py",
+    "sentrio/node/modules/search/deadlines.py",
     "sentrio/node/modules/search/fields/*.py",
     "sentrio/node/modules/search/index.py",
     "sentrio/node/modules/search/indexer.py",
@@ -105,12 +106,15 @@ CORE = [
     "sentrio/node/modules/search/query/conditions.py",
     "sentrio/node/modules/search/query/lexer.py",
     "sentrio/node/modules/search/query/matching.py",
+    "sentrio/node/modules/search/query/nodes.py",
     "sentrio/node/modules/search/query/parser.py",
     "sentrio/node/modules/search/query/scoring.py",
     "sentrio/node/modules/search/query/terms.py",
     "sentrio/node/modules/search/searching/page.py",
     "sentrio/node/modules/search/searching/ranking.py",
+    "sentrio/node/modules/search/searching/reply.py",
     "sentrio/node/modules/search/source.py",
+    "sentrio/node/modules/search/words.py",
     "sentrio/node/modules/search/words.py",
     "sentrio/node/persistence/aof_parser.py",
     "sentrio/node/persistence/aof_replay.py",
@@ -202,8 +206,9 @@ HOT = (
     "node/types/zset/large_scores",
     "node/types/zset/value",
 )
-# Loops over single bytes. Compiled alone and with all optimizations, they are twice as fast.
-KERNELS = ("node/modules/json/scanner",)
+# Loops over single bytes or numbers. Compiled alone and with all optimizations, they are twice as
+# fast. Their `i64` arithmetic wraps around.
+KERNELS = ("node/modules/json/scanner", "node/modules/search/fields/columns")
 # The other modules of common commands. They get enough optimization to inline Python's macros.
 WARM = (
     "cluster/mode/routing",
@@ -400,7 +405,7 @@ class ParallelBuild(build_ext):
             macros = subprocess.check_output([*find_compiler(), "-dM", "-E", "-x", "c", os.devnull])
             fast = FAST if b"__clang__" in macros else FAST_GCC
             jobs = [(path, fast) for path in bundle(hot, "hot")]
-            jobs += [(path, [*COMMON, "-O3"]) for path in kernels]
+            jobs += [(path, [*COMMON, "-O3", "-fwrapv"]) for path in kernels]
             jobs += [(path, MODERATE) for path in bundle(warm, "warm")]
             jobs += [(path, QUICK) for path in bundle(cold, "cold")]
             jobs.append((str(NATIVE / "core/calls.c"), [*DIRECT_CALLS, f"-I{NATIVE}", "-O2"]))

@@ -54,8 +54,9 @@ class DatabaseView:
         words = value.fields.entries(ALL_BUCKETS)
         for at in range(0, len(words), 2):
             fields[words[at]] = words[at + 1]
-        for field in value.expired_fields(self._db.keyspace.now, len(fields)):
-            del fields[field]
+        if value.deadlines is not None:
+            for field in value.expired_fields(self._db.keyspace.now, len(fields)):
+                del fields[field]
         return fields or None
 
     def deadline(self, key: bytes) -> int | None:

@@ -62,7 +62,7 @@ def make_reply(result: Any, depth: int = 0) -> Reply:
             else BigNumber(_format_integer(result))
         )
     if isinstance(result, dict):
-        return Map(_make_replies([part for pair in result.items() for part in pair], depth))
+        return _make_map(result, depth)
     if isinstance(result, Status):
         return Status(result.text.replace(b"\r", b" ").replace(b"\n", b" "))
     if isinstance(result, tuple):
@@ -78,6 +78,14 @@ def make_reply(result: Any, depth: int = 0) -> Reply:
 
 def _make_replies(items: list[Any], depth: int) -> list[Reply]:
     return [item if type(item) is bytes else make_reply(item, depth + 1) for item in items]
+
+
+def _make_map(pairs: dict[Any, Any], depth: int) -> Map:
+    items: list[Reply] = []
+    for name, value in pairs.items():
+        items.append(name if type(name) is bytes else make_reply(name, depth + 1))
+        items.append(value if type(value) is bytes else make_reply(value, depth + 1))
+    return Map(items)
 
 
 def make_result(reply: Reply) -> Any:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from array import array
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Generic, TypeAlias, TypeVar
 
 import numpy as np
+from librt.vecs import extend, vec
+from mypy_extensions import i32, i64
 from numpy.typing import NDArray
 from pyroaring import BitMap
 
@@ -19,9 +21,9 @@ def to_ids(docs: BitMap) -> Ids:
     return np.frombuffer(docs.to_array(), np.uint32)
 
 
-def to_bitmap(ids: Ids) -> BitMap:
+def to_bitmap(ids: Ids | vec[i32]) -> BitMap:
     """Return a bitmap of IDs."""
-    return BitMap(array("I", ids.tobytes()), optimize=False)
+    return BitMap(array("I", bytes(ids)), optimize=False)
 
 
 def unite(bitmaps: list[BitMap]) -> BitMap:
@@ -34,31 +36,52 @@ def unite(bitmaps: list[BitMap]) -> BitMap:
 class Column:
     """Numbers by document. It takes no memory for as long as all have the default value."""
 
-    def __init__(self, default: float, dtype: type = np.float64) -> None:
+    def __init__(self, default: float) -> None:
         self._default = default
         # The last element always has the default, and stands for all IDs beyond it.
-        self._values: NDArray[Any] = np.full(1, default, dtype)
+        self._values = vec[float]([default])
 
     def get(self, doc: int) -> float:
-        values = self._values
-        return values.item(doc) if doc < len(values) else self._default
+        return self._values[doc] if doc < len(self._values) else self._default
 
     def put(self, doc: int, value: float) -> None:
         old = self._values
         if doc + 1 >= len(old):
             if value == self._default:
                 return
-            self._values = np.full(doc + doc // 4 + 16, self._default, old.dtype)
-            self._values[: len(old)] = old
+            length = doc + doc // 4 + 16
+            defaults = array("d", [self._default]) * (length - len(old))
+            self._values = extend(extend(vec[float](capacity=length), old), defaults)
         self._values[doc] = value
 
     def take(self, ids: Ids) -> Floats:
         """Return the values of many documents."""
-        return self._values.take(ids, mode="clip")
+        return np.frombuffer(memoryview(self._values)).take(ids, mode="clip")
+
+    def select(self, docs: BitMap, low: float, high: float) -> vec[i32]:
+        """Return those documents whose values lie in a closed interval, in ascending order.
+
+        For a few thousand documents, the calls of numpy would cost more than these loops.
+        """
+        ids = vec[i32](array("i", docs.to_array().tobytes()))
+        column = self._values
+        last: i64 = len(column) - 1
+        # A separate loop has no unpredictable branch, so its cache misses overlap.
+        values = vec[float]([0.0] * len(ids))
+        at: i64
+        for at in range(len(ids)):
+            doc = i64(ids[at])
+            values[at] = column[min(last, doc)]
+        count: i64 = 0
+        for at in range(len(ids)):
+            if (values[at] >= low) & (values[at] <= high):
+                ids[count] = ids[at]
+                count += 1
+        return ids[:count]
 
     @property
     def memory(self) -> int:
-        return int(self._values.nbytes)
+        return 8 * len(self._values)
 
 
 class ObjectColumn(Generic[T]):

@@ -19,21 +19,24 @@ from math import inf, isnan, nan, nextafter
 from typing import Any, Final
 
 import numpy as np
+from librt.vecs import extend, vec
+from mypy_extensions import i32
 from pyroaring import BitMap
 
 from sentrio.node.module_api import parse_float
 from sentrio.node.modules.search.budget import Budget
 from sentrio.node.modules.search.fields.base import Container, FieldIndex
-from sentrio.node.modules.search.fields.columns import Column, Ids, to_bitmap, to_ids, unite
+from sentrio.node.modules.search.fields.columns import Column, to_bitmap, to_ids, unite
 
 # Not Final, so that tests can lower them in compiled code.
 MAX_BINS = 2048
 MIN_SPLIT_DOCS = 512
-MAX_MARKS = 96  # each takes at most a bit per document
-MAX_BINS_PER_MARK = 24
+MAX_MARKS = 192  # each takes at most a bit per document
+MAX_BINS_PER_MARK = 12
 FEW_DOCS = 2048
 
-COMPARED_FRACTION: Final = 1 / 64  # the time for combining bitmaps grows with the whole index
+COMPARED_FRACTION: Final = 1 / 256  # the time for combining bitmaps grows with the whole index
+SPARSE_FRACTION: Final = 1 / 16  # below this, a Roaring bitmap consists of arrays
 COMPARE_NS: Final = 20
 LIST_NS: Final = 1000
 BINNED_DOC_BYTES: Final = 4
@@ -143,12 +146,12 @@ class NumericIndex(FieldIndex):
         """Return the documents that have a value in an interval."""
         if not low <= high:
             return BitMap()
-        if self._are_few(len(within)):
-            found = to_bitmap(self._compare(low, high, to_ids(within), budget))
+        if (few := self._narrow(low, high, within)) is not None:
+            found = to_bitmap(self._compare(low, high, few, budget))
         else:
-            first, stop, ends = self._divide(low, high, within, budget)
+            first, stop = self._find_inner_bins(low, high)
             found = self._unite_bins(first, stop) & within
-            found |= to_bitmap(ends)
+            found |= to_bitmap(self._compare_ends(low, high, first, stop, within, budget))
         budget.charge(LIST_NS * self._extra_count)
         for doc, extras in self._extras.items():
             if doc in within and any(low <= value <= high for value in extras):
@@ -165,17 +168,18 @@ class NumericIndex(FieldIndex):
         if self._extras or not low <= high:
             found = self.find(low, high, within, budget)
             return found, len(found)
-        if self._are_few(len(within)):
-            ids = self._compare(low, high, to_ids(within), budget)
-            return to_bitmap(ids[:limit]), len(ids)
-        first, stop, ends = self._divide(low, high, within, budget)
-        total = len(ends) + self._count_below(stop, within) - self._count_below(first, within)
+        if (few := self._narrow(low, high, within)) is not None:
+            ids = self._compare(low, high, few, budget)
+            return to_bitmap(ids[: min(limit, len(few))]), len(ids)
+        first, stop = self._find_inner_bins(low, high)
+        total = self._count_below(stop, within) - self._count_below(first, within)
+        total += len(self._compare_ends(low, high, first, stop, within, budget))
         if not (total and limit):
             return BitMap(), total
         # That is twice as many candidates as it takes if the matches are evenly spread.
         candidates = 2 * limit * len(within) // total
         if self._are_few(candidates):
-            ids = self._compare(low, high, to_ids(within[:candidates]), budget)
+            ids = self._compare(low, high, within[:candidates], budget)
             if len(ids) >= limit:
                 return to_bitmap(ids), total
         return self.find(low, high, within, budget), total
@@ -184,21 +188,43 @@ class NumericIndex(FieldIndex):
         """Return whether so many documents are compared faster than bitmaps are combined."""
         return count <= FEW_DOCS or count <= self._count * COMPARED_FRACTION
 
-    def _divide(
-        self, low: float, high: float, within: BitMap, budget: Budget
-    ) -> tuple[int, int, Ids]:
-        """Return the slice of the bins that lie in an interval, and its documents in other bins."""
+    def _narrow(self, low: float, high: float, within: BitMap) -> BitMap | None:
+        """Return a few documents that include all in an interval, or None if that is not cheap."""
+        count = len(within)
+        if self._are_few(count):
+            return within
+        marks = self._marks
+        lower = bisect_right(marks, self._find_bin(low)) - 1
+        upper = bisect_right(marks, self._find_bin(high))
+        expected = count * (marks[upper] - marks[lower]) // len(self._bins)
+        if count > self._count * SPARSE_FRACTION or not self._are_few(expected):
+            return None
+        if marks[lower] + marks[upper] < len(self._bins):  # begin with the mark that excludes more
+            docs = (within & self._below[upper]) - self._below[lower]
+        else:
+            docs = (within - self._below[lower]) & self._below[upper]
+        return docs if self._are_few(len(docs)) else None
+
+    def _find_inner_bins(self, low: float, high: float) -> tuple[int, int]:
+        """Return the slice of the bins that lie wholly in an interval."""
         bounds = self._bounds
         first = bisect_left(bounds, low)
         stop = len(bounds) if high == inf else bisect_right(bounds, nextafter(high, inf)) - 1
-        ends = {at for at in (self._find_bin(low), self._find_bin(high)) if not first <= at < stop}
-        candidates = unite([within & self._bins[at] for at in ends])
-        return first, max(first, stop), self._compare(low, high, to_ids(candidates), budget)
+        return first, max(first, stop)
 
-    def _compare(self, low: float, high: float, ids: Ids, budget: Budget) -> Ids:
-        budget.charge(COMPARE_NS * len(ids))
-        values = self.column.take(ids)
-        return ids.compress((values >= low) & (values <= high))
+    def _compare_ends(
+        self, low: float, high: float, first: int, stop: int, within: BitMap, budget: Budget
+    ) -> vec[i32]:
+        """Return the documents in an interval that are not in its inner bins."""
+        ends = vec[i32]()
+        for at in {self._find_bin(low), self._find_bin(high)}:
+            if not first <= at < stop:
+                ends = extend(ends, self._compare(low, high, within & self._bins[at], budget))
+        return ends
+
+    def _compare(self, low: float, high: float, docs: BitMap, budget: Budget) -> vec[i32]:
+        budget.charge(COMPARE_NS * len(docs))
+        return self.column.select(docs, low, high)
 
     def _approach(self, position: int) -> tuple[int, list[BitMap]]:
         """Return the index of the mark that is nearest to a position, and the bins between them."""
@@ -211,8 +237,9 @@ class NumericIndex(FieldIndex):
     def _count_below(self, position: int, within: BitMap) -> int:
         at, bins = self._approach(position)
         count = within.intersection_cardinality
-        correction: int = sum([count(docs) for docs in bins])
+        # The mark comes first: reading ``within`` in order is the fastest way into the cache.
         total: int = count(self._below[at])
+        correction: int = sum([count(docs) for docs in bins])
         return total + correction if self._marks[at] < position else total - correction
 
     def _unite_bins(self, first: int, stop: int) -> BitMap:

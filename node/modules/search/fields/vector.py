@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-import numpy as np
-
 from sentrio.node.modules.search.fields.base import FieldIndex
 from sentrio.node.modules.search.fields.columns import Column
 from sentrio.node.modules.search.vectors.index import VectorIndex
@@ -18,7 +16,7 @@ class VectorField(FieldIndex):
     def __init__(self, options: VectorOptions) -> None:
         self.index = VectorIndex(options)
         self._options = options
-        self._digests = Column(0, np.int64)  # 0 for a document without vectors
+        self._digests = Column(0)  # 0 for a document without vectors
 
     def put(self, doc: int, values: list[Any]) -> None:
         options = self._options
@@ -26,7 +24,8 @@ class VectorField(FieldIndex):
             options.from_blob(value) if type(value) is bytes else options.from_json(value)
             for value in values
         ]
-        digest = hash(b"".join([vector.tobytes() for vector in vectors])) | 1 if vectors else 0
+        data = b"".join([vector.tobytes() for vector in vectors])
+        digest = float(hash(data) | 1) if vectors else 0.0
         old = self._digests.get(doc)
         if digest == old:
             return

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import re
-from itertools import islice
 from math import isnan
 from typing import Final
+
+from mypy_extensions import i64
 
 from sentrio.node.module_api import ReplyError
 from sentrio.node.modules.search.words import unescape
@@ -14,7 +15,12 @@ from sentrio.node.modules.search.words import unescape
 MAX_QUERY_BYTES: Final = 1 << 20
 MAX_TOKENS: Final = 32_768
 
+_PUNCTUATION: Final = "(){}[]|:;~%"
+# By byte: the kind of the token that it is on its own, if any.
+_KINDS: Final = [chr(byte) if chr(byte) in _PUNCTUATION else "" for byte in range(256)]
 _LETTER: Final = rb"[\w\x80-\xff]"
+_IS_LETTER: Final = bytes([bool(re.match(_LETTER, bytes([byte]))) for byte in range(256)])
+_MISSING: Final = b"ismissing"
 _TERM: Final = rb"(?:%b++|\\[\s!-/:-@\[-`{-~])++" % _LETTER
 _NUMBER: Final = rb"[-+]?(?:(?:\d++\.?+\d*+|\.\d++)(?:[eE][-+]?\d++)?+|(?i:inf))"
 _WORD: Final = rb"(?:%b(?!%b|\\)|%b)" % (_NUMBER, _LETTER, _TERM)
@@ -26,7 +32,7 @@ def _compile(quoted: bytes, extra: bytes) -> re.Pattern[bytes]:
     """Return the pattern of a token. As in Redis, other punctuation only separates tokens."""
     value = rb"(?>%b|\$%b|%b)" % (_WORD, _TERM, quoted)
     alternatives = [
-        rb"[(){}\[\]|:;~%]",
+        b"[%b]" % re.escape(_PUNCTUATION.encode()),
         rb"(?P<field>@%b)" % _TERM,
         extra,
         rb"(?P<word>(?>%b))(?!\*)" % _WORD,
@@ -44,9 +50,59 @@ _TOKENS: Final = {
     1: _compile(_DOUBLE_QUOTED, b""),
     2: _compile(
         _QUOTED,
-        rb"(?P<wildcard>w%b)|(?P<knn>=>\s*+\[)|(?P<missing>(?i:ismissing)\s*+\()" % _QUOTED,
+        rb"(?P<wildcard>w%b)|(?P<knn>=>\s*+\[)|(?P<missing>(?i:%b)\s*+\()" % (_QUOTED, _MISSING),
     ),
 }
+
+
+class _Token:
+    def __init__(self, kind: str, start: i64, end: i64) -> None:
+        self.kind = kind
+        self.start = start
+        self.end = end
+
+
+def _split(text: bytes, dialect: int) -> list[_Token]:
+    """Return up to MAX_TOKENS tokens. The most common ones are found without the slow pattern."""
+    tokens: list[_Token] = []
+    at: i64 = 0
+    while at < len(text) and len(tokens) < MAX_TOKENS:
+        if text[at] == ord(" "):
+            at += 1
+            continue
+        if kind := _KINDS[text[at]]:
+            token = _Token(kind, at, at + 1)
+        elif end := _find_plain_end(text, at):
+            token = _Token("field" if text[at] == ord("@") else "word", at, end)
+        elif match := _TOKENS[dialect].search(text, at):
+            token = _Token(match.lastgroup or match[0].decode(), match.start(), match.end())
+        else:
+            break
+        tokens.append(token)
+        at = token.end
+    return tokens
+
+
+def _find_plain_end(text: bytes, start: i64) -> i64:
+    """Return the end of ``@name``, ``name`` or ``1.5`` if a delimiter follows, and otherwise 0."""
+    length: i64 = len(text)
+    first = start + 1 if text[start] == ord("@") else start
+    at = _skip_digits(text, first)
+    if first == start and at > first and at < length and text[at] == ord("."):
+        at = _skip_digits(text, at + 1)
+    else:
+        while at < length and _IS_LETTER[text[at]]:
+            at += 1
+    if at - start == len(_MISSING) and text[start:at].lower() == _MISSING:
+        return 0
+    is_delimited = at == length or text[at] == ord(" ") or bool(_KINDS[text[at]])
+    return at if at > first and is_delimited else 0
+
+
+def _skip_digits(text: bytes, at: i64) -> i64:
+    while at < len(text) and text[at] >= ord("0") and text[at] <= ord("9"):
+        at += 1
+    return at
 
 
 class Tokens:
@@ -58,18 +114,18 @@ class Tokens:
     """
 
     def __init__(self, text: bytes, dialect: int, params: dict[bytes, bytes]) -> None:
-        self._tokens = list(islice(_TOKENS[dialect].finditer(text, 0, MAX_QUERY_BYTES), MAX_TOKENS))
+        self._text = text
+        self._tokens = _split(text[:MAX_QUERY_BYTES], dialect)
         if len(text) > MAX_QUERY_BYTES or len(self._tokens) == MAX_TOKENS:
             raise ReplyError(
                 f"Query is too long: the limits are {MAX_QUERY_BYTES} bytes and {MAX_TOKENS} tokens"
             )
-        self._kinds = [token.lastgroup or token[0].decode() for token in self._tokens]
-        self._kinds.append("end")
+        self._tokens.append(_Token("end", len(text), len(text)))
         self._position = 0
         self._params = params
         self._size = len(text)  # with the parameters that have been substituted
         self.dialect = dialect
-        self.kind = self._kinds[0]
+        self.kind = self._tokens[0].kind
         self.used: dict[bytes, bytes] = {}
         self.fields: set[bytes] = set()
 
@@ -79,8 +135,12 @@ class Tokens:
             raise self.fail()
         position = self._position
         self._position = position + 1
-        self.kind = self._kinds[position + 1]
-        return self._tokens[position][0]
+        self.kind = self._tokens[position + 1].kind
+        return self._read(position)
+
+    def _read(self, position: int) -> bytes:
+        token = self._tokens[position]
+        return self._text[token.start : token.end]
 
     def accept(self, kind: str) -> bool:
         """Take the next token if it is of this kind, and return whether it was."""
@@ -88,7 +148,7 @@ class Tokens:
 
     def accept_keyword(self, keyword: bytes) -> bool:
         """Take the next token if it is this word in any case, and return whether it was."""
-        is_next = self.kind == "word" and self._tokens[self._position][0].lower() == keyword
+        is_next = self.kind == "word" and self._read(self._position).lower() == keyword
         return is_next and self.accept("word")
 
     def peek_separator(self) -> bytes:
@@ -96,7 +156,7 @@ class Tokens:
         if self.kind == "end":
             return b""
         before, after = self._tokens[self._position - 1 : self._position + 1]
-        return after.string[before.end() : after.start()].strip().removesuffix(b"+").strip()
+        return self._text[before.end : after.start].strip().removesuffix(b"+").strip()
 
     def take_value(self) -> bytes:
         """Take a word, a string in quotes or a parameter, and return what it stands for."""
@@ -134,9 +194,11 @@ class Tokens:
 
     def fail(self, problem: bytes = b"Syntax error", back: int = 0) -> ReplyError:
         """Return an error about the next token, or the one that is ``back`` tokens before it."""
-        token = self._tokens[min(self._position - back, len(self._tokens) - 1)]
-        text = token[0].lstrip(b"@$")[:100]
-        return ReplyError(b"%b at offset %d near %b" % (problem, token.start(), text))
+        position = min(self._position - back, len(self._tokens) - 2)  # never "end"
+        text = self._read(position).lstrip(b"@$")[:100]
+        return ReplyError(
+            b"%b at offset %d near %b" % (problem, self._tokens[position].start, text)
+        )
 
 
 def get_parameter(params: dict[bytes, bytes], name: bytes) -> bytes:

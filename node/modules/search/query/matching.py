@@ -200,7 +200,11 @@ class Matches:
 
 
 def _order_children(node: Intersection) -> list[Node]:
-    return sorted(node.children, key=lambda child: _STAGES.get(type(child), 2))
+    return sorted(node.children, key=_find_stage)
+
+
+def _find_stage(node: Node) -> int:
+    return _STAGES.get(type(node), 2)
 
 
 def _needs_positions(node: Intersection) -> bool:

@@ -82,6 +82,8 @@ def _load_hits(matches: Matches, request: Request, docs: list[int]) -> list[Hit]
 
 
 def _add_distances(matches: Matches, request: Request, hits: list[Hit]) -> None:
+    if not matches.distances:
+        return
     for name, origin in (request.returned or {name: name for name in matches.distances}).items():
         if distances := matches.distances.get(origin):
             for hit in hits:
@@ -93,14 +95,15 @@ def _add_fields(matches: Matches, request: Request, hits: list[Hit]) -> None:
     # Without RETURN, Redis puts the field of SORTBY before the document's own.
     wanted = request.returned or ({request.sort_by: request.sort_by} if request.sort_by else {})
     fields = [pair for pair in wanted.items() if pair[1] not in matches.distances]
-    if request.returned and not fields:
+    is_whole = not request.returned
+    if not (is_whole or fields):
         return
     for hit in hits:
         source = matches.index.read(hit.doc)
         for name, origin in fields:
             if (value := source.load(origin)) is not None:
                 hit.content[name] = value
-        if not request.returned:
+        if is_whole:
             first = hit.content
             hit.content = {**first, **source.load_all(), **first} if first else source.load_all()
 

@@ -24,7 +24,7 @@ SMALL_LIMITS = {
     "MIN_SPLIT_DOCS": 2,
     "MAX_MARKS": 6,
     "MAX_BINS_PER_MARK": 4,
-    "FEW_DOCS": 20,
+    "FEW_DOCS": 10,
 }
 Distribution = Callable[[Random, int], float]
 DISTRIBUTIONS: dict[str, Distribution] = {
@@ -50,7 +50,7 @@ def compare_with_a_scan(draw: Distribution, budget: Budget) -> None:
         if step % 3:
             continue
         low, high = sorted(random.choices([*values.values(), *EXTREMES], k=2))
-        within = BitMap(random.sample(range(DOCS), random.choice([10, 100, DOCS])))
+        within = BitMap(random.sample(range(DOCS), random.choice([10, 20, 100, DOCS])))
         expected = [doc for doc in within if doc in values and low <= values[doc] <= high]
         assert list(index.find(low, high, within, budget)) == expected
         limit = random.randrange(6)
