@@ -32,6 +32,8 @@ MAX_REPEATED = 20
 # Seconds for all repeated tests together.
 LIMIT = 600.0
 OUTPUT_TAIL = 5000
+MAX_SUMMARY_LINES = 6
+MAX_LINE_CHARACTERS = 300
 HAS_FAILED = pytest.StashKey[bool]()
 
 
@@ -68,6 +70,20 @@ def run_alone(config: pytest.Config, test: str, limit: float) -> tuple[bool, str
         text += f"\nstopped after {limit:.0f} s"
     # A skipped test has not passed.
     return code == 0 and re.search(r"^=* ?1 passed", text, re.MULTILINE) is not None, text
+
+
+def summarize_failure(report: pytest.TestReport) -> list[str]:
+    """Return where a test has failed, and the first lines of its error."""
+    # A crashed worker leaves only a text.
+    crash = getattr(report.longrepr, "reprcrash", None)
+    message = crash.message if crash else report.longreprtext
+    entries = getattr(getattr(report.longrepr, "reprtraceback", None), "reprentries", ())
+    frames = [frame for entry in entries if (frame := getattr(entry, "reprfileloc", None))]
+    # The last frame is often in a shared function, so the first one tells more.
+    ends = [frames[0], frames[-1]] if frames else [crash] if crash else []
+    places = " -> ".join(dict.fromkeys(f"{end.path}:{end.lineno}" for end in ends))
+    lines = [line for line in (places, *message.splitlines()) if line.strip()]
+    return [line[:MAX_LINE_CHARACTERS] for line in lines[:MAX_SUMMARY_LINES]]
 
 
 class SecondRun:
@@ -146,6 +162,9 @@ class SecondRun:
         )
         for test in self._flaky:
             terminalreporter.line(f"FLAKY {test}")
+            # CI may keep only the end of the output.
+            for line in summarize_failure(self._failures[test][0]):
+                terminalreporter.line(f"    {line}")
         if len(self._flaky) > MAX_FLAKY:
             terminalreporter.line(f"More than {MAX_FLAKY} are too many: the run has failed.")
 

@@ -71,6 +71,10 @@ def test_sound():
     assert result.ret == 0
     assert closing(result) == "1 passed, 2 flaky"
     result.stdout.fnmatch_lines(["*= flaky =*", "*a--b was too slow*", "FLAKY *test_flaky?a::b?"])
+    result.stdout.fnmatch_lines(
+        ["FLAKY *a::b?", "    *.py:18 -> *.py:14", "    AssertionError: a--b was too slow"],
+        consecutive=True,
+    )
     assert "c[d] e was too slow" in (runs.path / "flaky.txt").read_text()
 
 
