@@ -15,6 +15,7 @@ import sys
 import traceback
 from collections.abc import AsyncIterator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -31,7 +32,7 @@ from sentrio.cluster.operator.deployment.local.plan import (
     ClusterPlan,
 )
 from sentrio.cluster.operator.up.ports import claim_next_port, claim_ports
-from sentrio.cluster.operator.up.requests import ControlHandlers
+from sentrio.cluster.operator.up.requests import FOLLOWING_REQUESTS, ControlHandlers
 from sentrio.cluster.operator.up.supervisor import ClusterSupervisor
 from sentrio.node.client.address import LOOPBACK
 
@@ -117,7 +118,7 @@ async def _supervise(
         control.log(event)
 
     supervisor = ClusterSupervisor(plan, folder, claims, log)
-    control = ControlServer(ControlHandlers(supervisor).handlers)
+    control = ControlServer(ControlHandlers(supervisor).handlers, FOLLOWING_REQUESTS)
 
     def lose_owner() -> None:
         if not supervisor.stopping:
@@ -136,7 +137,7 @@ async def _supervise(
             nursery.start_soon(handle_signals, signals)
             control_socket = trio.socket.from_stdlib_socket(listener)
             nursery.start_soon(control.accept, control_socket)
-            nursery.start_soon(control.serve, wrap(owner), lose_owner)
+            nursery.start_soon(partial(control.serve, follows=True), wrap(owner), lose_owner)
             # Wait for the owner's request, so that it receives every event.
             await control.asked.wait()
             await supervisor.run()

@@ -39,6 +39,8 @@ from sentrio.node.client.errors import Unreachable
 
 MEMBER_FIELDS: Final = ("id", "role", "master", "slots", "slots_count", "keys", "epoch", "state")
 """What `status` adds to each node: None if the node does not answer."""
+FOLLOWING_REQUESTS: Final = ("follow", "down")
+"""The requests that receive all events. After `down`, all are about the shutdown."""
 
 
 class ControlHandlers:

@@ -27,6 +27,7 @@ from sentrio.cluster.operator.deployment.local.certificates import (
     describe_options,
     open_local_network,
 )
+from sentrio.cluster.operator.deployment.local.control import outside_request
 from sentrio.cluster.operator.deployment.local.folder import (
     CONSOLE_HOME,
     RESIZING,
@@ -159,7 +160,8 @@ class ClusterSupervisor:
 
     def restart_exited(self, processes: Sequence[ManagedProcess]) -> list[ManagedProcess]:
         """Restart the ``processes`` that have exited, and return them. Raises ToolError."""
-        self.poll()
+        with outside_request():  # it reports the exit of any process
+            self.poll()
         ended = [process for process in processes if process.ended]
         if ended and self.stopping:
             raise Refused("The cluster is being stopped.")

@@ -1,7 +1,7 @@
 """The client and server sides of a running cluster's control socket, `up.sock` in its folder.
 
 A client sends one request per line, as space-separated words. The reply is a series of JSON
-objects, one per line. While the request is in progress, `{"event": TEXT}` reports cluster events.
+objects, one per line. While the request is in progress, `{"event": TEXT}` reports what it does.
 The last object is `{"result": ANY}` or `{"error": TEXT, "exit_code": NUMBER}`. Requests on one
 connection are executed in turn. `up/requests.py` lists them. To try one:
 
@@ -20,7 +20,8 @@ import os
 import socket
 import tempfile
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from contextvars import ContextVar
 from pathlib import Path
 from typing import Any, Final
 
@@ -51,9 +52,22 @@ MAX_LINE_BYTES: Final = 1 << 20
 Handler = Callable[[Sequence[str]], Awaitable[object]]
 EventCallback = Callable[[str], None]
 
+_requester: Final = ContextVar[trio.MemorySendChannel[str] | None]("requester", default=None)
+"""The channel for the events of the request that this task, or its parent, is executing."""
+
 
 def ignore(_: str) -> None:
     """Drop an event."""
+
+
+@contextlib.contextmanager
+def outside_request() -> Iterator[None]:
+    """Keep the events of this block out of the reply to the current request."""
+    token = _requester.set(None)
+    try:
+        yield
+    finally:
+        _requester.reset(token)
 
 
 class NotRunning(Refused):
@@ -202,20 +216,24 @@ class ControlServer:
     """Serves the control socket.
 
     ``handlers`` maps the first word of a request to a function that gets the remaining words.
+    The requests named in ``following`` receive all events, and others only those that they cause.
     """
 
-    def __init__(self, handlers: Mapping[str, Handler]) -> None:
+    def __init__(self, handlers: Mapping[str, Handler], following: Collection[str] = ()) -> None:
         self.asked = trio.Event()
-        """Set when the first request has arrived. Its client receives all later events."""
+        """Set when the first request that receives all events has arrived."""
         self._handlers = handlers
-        self._listeners: set[trio.MemorySendChannel[str]] = set()
+        self._following = following
+        # One for each request in progress, with whether it receives all events.
+        self._listeners: dict[trio.MemorySendChannel[str], bool] = {}
         self._unanswered = 0
         self._drained = trio.Event()
 
     def log(self, event: str) -> None:
-        """Send an event to all clients whose requests are in progress."""
-        for listener in self._listeners:
-            listener.send_nowait(event)
+        """Send an event to the request that has caused it, and to those that receive all."""
+        for listener, follows in self._listeners.items():
+            if follows or listener is _requester.get():
+                listener.send_nowait(event)
 
     async def drain(self) -> None:
         """Wait until all requests have been answered."""
@@ -236,11 +254,16 @@ class ControlServer:
                     raise
 
     async def serve(
-        self, link: ControlConnection, on_loss: Callable[[], None] = lambda: None
+        self,
+        link: ControlConnection,
+        on_loss: Callable[[], None] = lambda: None,
+        *,
+        follows: bool = False,
     ) -> None:
         """Serve one client until it closes its side.
 
-        ``on_loss`` is called if the client disconnects with a request in progress.
+        ``on_loss`` is called if the client disconnects with a request in progress. If the client
+        ``follows``, it receives all events, whatever its requests are.
         """
         requests: deque[list[str]] = deque()
         unfinished = 0
@@ -251,7 +274,9 @@ class ControlServer:
 
         async def answer_all() -> None:
             while requests:
-                await self._answer(link, requests[0], finish)
+                words = requests[0]
+                is_following = bool(words) and words[0] in self._following
+                await self._answer(link, words, finish, follows or is_following)
                 requests.popleft()
 
         async with trio.open_nursery() as nursery:
@@ -265,24 +290,30 @@ class ControlServer:
         await link.close()
 
     async def _answer(
-        self, link: ControlConnection, words: Sequence[str], finish: Callable[[], None]
+        self,
+        link: ControlConnection,
+        words: Sequence[str],
+        finish: Callable[[], None],
+        follows: bool,
     ) -> None:
-        """Execute a request, and send its result after all events that happened meanwhile.
+        """Execute a request, and send its result after its events, or all if it ``follows``.
 
         ``finish`` is called before the result is sent, since the client may disconnect as soon as
         the result arrives.
         """
         self._unanswered += 1
         sender, events = trio.open_memory_channel[str](math.inf)
-        self._listeners.add(sender)
-        self.asked.set()
+        self._listeners[sender] = follows
+        _requester.set(sender)
+        if follows:
+            self.asked.set()
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._forward, link, events)
                 try:
                     last = await self._execute(words)
                 finally:
-                    self._listeners.remove(sender)
+                    del self._listeners[sender]
                     sender.close()
             finish()
             await link.send(json.dumps(last))

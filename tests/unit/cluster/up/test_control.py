@@ -7,6 +7,7 @@ import socket
 import stat
 import tempfile
 from collections.abc import AsyncIterator, Sequence
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -22,6 +23,7 @@ from sentrio.cluster.operator.deployment.local.control import (
     ask,
     connect,
     listen,
+    outside_request,
     remove,
     wrap,
 )
@@ -74,6 +76,47 @@ async def test_requests_and_events(server: Server, tmp_path: Path) -> None:
     assert await ask(tmp_path, "work", log=read_result) == "ready"
     assert events == ["begun", "done"]
     await server.control.drain()
+
+
+async def test_a_request_receives_only_its_own_events(server: Server, tmp_path: Path) -> None:
+    links = [connect(tmp_path), connect(tmp_path)]
+    for link in links:
+        await link.send("work")
+        assert "begun" in await link.receive()
+    server.control.log("in the background")
+    server.finish.set()
+    for link in links:
+        events: list[str] = []
+        await link.read_result(events.append)
+        await link.close()
+        assert events == ["done"]
+
+
+@pytest.mark.parametrize("name", ["follow", "work"])
+async def test_a_follower_receives_all_events(name: str) -> None:
+    """A client follows by its request, or because it has started the cluster."""
+    finish = trio.Event()
+
+    async def act(_: Sequence[str]) -> None:
+        with outside_request():
+            control.log("noticed")
+        control.log("caused")
+        finish.set()
+
+    async def collect(request: str, expected: list[str]) -> None:
+        ours, theirs = map(wrap, socket.socketpair())
+        nursery.start_soon(partial(control.serve, theirs, follows=request == "work"))
+        events: list[str] = []
+        await ours.ask(request, log=events.append)
+        await ours.close()
+        assert events == expected
+
+    control = ControlServer({name: lambda _: finish.wait(), "act": act}, ["follow"])
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(collect, name, ["background", "noticed", "caused"])
+        await control.asked.wait()
+        control.log("background")
+        await collect("act", ["caused"])
 
 
 async def test_requests_on_one_connection_are_answered_in_turn(
