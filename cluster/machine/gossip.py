@@ -47,6 +47,9 @@ SYN_RETRANSMIT_MS: Final = 1_000
 # How long connecting may take. The kernel retries at growing intervals, so a longer attempt could
 # miss the end of an outage by as long as the outage has lasted. (Redis waits for the node timeout.)
 CONNECT_TIMEOUT_MS: Final = 2_000
+# With TLS, the driver applies that limit to TCP alone. Handshakes are expensive: if busy nodes kept
+# starting them over, none would ever complete.
+TLS_CONNECT_TIMEOUT_MS: Final = 10_000
 PING_SAMPLE_SIZE: Final = 5  # random nodes, of which the one with the oldest pong is pinged
 MIN_GOSSIP_ENTRIES: Final = 3  # entries in a packet, if there are as many nodes
 # A gossiped pong time is ignored if it is further ahead of this node's clock than this.
@@ -69,16 +72,13 @@ class GossipProtocol:
         """Connect to all nodes without a link. End attempts that take too long."""
         machine = self._machine
         limit = max(self._settings.node_timeout, MIN_HANDSHAKE_TIMEOUT_MS)
+        connect_timeout = TLS_CONNECT_TIMEOUT_MS if self._state.tls else CONNECT_TIMEOUT_MS
         for node in self._state.others():
             if node.in_handshake and machine.now - node.created > limit:
                 machine.remove(node)
                 continue
             link = node.link
-            if (
-                link is not None
-                and not link.open
-                and machine.now - link.created >= CONNECT_TIMEOUT_MS
-            ):
+            if link is not None and not link.open and machine.now - link.created >= connect_timeout:
                 machine.drop_link(link)
             if node.link is None and node.has_address:
                 self._connect(node)
@@ -97,6 +97,8 @@ class GossipProtocol:
         Connections younger than a second are left alone: the kernel retries them soon, and a node
         that stays unreachable is tried once a second at most, however many others return.
         """
+        if self._state.tls:
+            return  # an attempt may be in the middle of its handshake
         machine = self._machine
         for node in self._state.others():
             link = node.link

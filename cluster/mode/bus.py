@@ -24,7 +24,13 @@ import trio
 from sentrio.cluster.machine.message import Malformed, PacketSplitter, decode
 from sentrio.cluster.machine.state import ClusterLink, ClusterNode
 from sentrio.cluster.mode.bus_auth import HANDSHAKE_SIGNATURE, BusAuthenticator
-from sentrio.node.system.network import describe_failure, find_writer, receive_when_ready, socket_of
+from sentrio.node.system.network import (
+    CONNECT_TIMEOUT_SECONDS,
+    describe_failure,
+    find_writer,
+    receive_when_ready,
+    socket_of,
+)
 from sentrio.node.system.save_barrier import SaveBarrier
 
 if TYPE_CHECKING:
@@ -216,7 +222,9 @@ class Bus:
 
     async def _dial(self, link: BusLink, host: str, port: int) -> tuple[trio.abc.Stream, bytes]:
         """Return an authenticated stream, and what has been read ahead. Raises OSError."""
-        stream = await self._network.connect(host, port, self.source_address)
+        stream = await self._network.connect(
+            host, port, self.source_address, CONNECT_TIMEOUT_SECONDS
+        )
         if not self.authenticator.has_secret:
             return stream, b""
         try:
@@ -224,7 +232,9 @@ class Bus:
         except OSError:
             if not self.authenticator.admits_plain:
                 raise
-        return await self._network.connect(host, port, self.source_address), b""
+        return await self._network.connect(
+            host, port, self.source_address, CONNECT_TIMEOUT_SECONDS
+        ), b""
 
     async def _authenticate(self, link: BusLink, stream: trio.abc.Stream) -> bytes:
         """Run the handshake, and return what has been read ahead.

@@ -288,10 +288,12 @@ class Router(Component):
         """Connect to a node, verify its identity, and pass the connection to the hub."""
         target = upstream.target
         try:
-            stream = await self._network.connect(
-                target.host, target.port, "", CONNECT_TIMEOUT_SECONDS
-            )
-        except OSError:
+            # Requests are waiting, so the TLS handshake does not get its usual time.
+            with trio.fail_after(2 * CONNECT_TIMEOUT_SECONDS):
+                stream = await self._network.connect(
+                    target.host, target.port, "", CONNECT_TIMEOUT_SECONDS
+                )
+        except (OSError, trio.TooSlowError):
             upstream.fail()
             return
         close = partial(_close, stream)

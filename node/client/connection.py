@@ -175,7 +175,7 @@ class AsyncConnection:
         if self._stream is not None:
             return self._stream
         host, port = self.address
-        stream = self._stream = await self._network.connect(host, port, self._source)
+        stream = self._stream = await self._network.connect(host, port, self._source, self._timeout)
         for request in plan_login(self.address, self._credentials, self.database):
             await stream.send_all(encode_requests([request]))
             check_login(self.address, request, await read_reply(stream, self._reader))

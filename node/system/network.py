@@ -26,6 +26,9 @@ if TYPE_CHECKING:
 # The timeout of a connection attempt that will be repeated. The kernel resends a lost SYN after one
 # second, then at growing intervals. A fresh attempt reaches a recovered server sooner.
 CONNECT_TIMEOUT_SECONDS: Final = 2.0
+# A server that has accepted a connection and is slow with the handshake is busy. A fresh attempt
+# would add to its work, and many peers that keep trying would never let it catch up.
+MIN_TLS_HANDSHAKE_TIMEOUT_SECONDS: Final = 10.0
 # A socket option of Linux 6.15, which Python has no name for: the maximum retransmission timeout in
 # milliseconds, which must be at least 1000.
 TCP_RTO_MAX_MS: Final = 44
@@ -243,14 +246,17 @@ class SecureConnector:
     async def connect(
         self, host: str, port: int, source: str = "", timeout_seconds: float = math.inf
     ) -> trio.abc.Stream:
-        """Connect and do the handshake, each within ``timeout_seconds``. Raises OSError."""
+        """Connect within ``timeout_seconds``, and do the handshake. Raises OSError.
+
+        The handshake may take as long again, and at least MIN_TLS_HANDSHAKE_TIMEOUT_SECONDS.
+        """
         context = self._get_context()
         stream = await self._network.connect(host, port, source, timeout_seconds)
         if context is None:
             return stream
         assert isinstance(stream, trio.SocketStream)
         try:
-            with trio.fail_after(timeout_seconds):
+            with trio.fail_after(max(timeout_seconds, MIN_TLS_HANDSHAKE_TIMEOUT_SECONDS)):
                 return await encrypt(stream, context, name=self._name)
         except trio.TooSlowError:
             raise TimeoutError(errno.ETIMEDOUT, os.strerror(errno.ETIMEDOUT)) from None

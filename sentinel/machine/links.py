@@ -31,7 +31,8 @@ if TYPE_CHECKING:
 
 ATTEMPTS_BEFORE_SDOWN: Final = 4  # connection attempts within down-after-milliseconds
 MIN_RECONNECT_INTERVAL_MS: Final = 100  # between these attempts
-MIN_CONNECT_TIMEOUT_MS: Final = 2_000
+# This leaves a busy server time for a TLS handshake. The driver gives up much sooner on TCP itself.
+MIN_CONNECT_TIMEOUT_MS: Final = 10_000
 MIN_PROBE_INTERVAL_MS: Final = 5  # between two attempts to find out whether a master is dead
 REFUSALS: Final = ("Connection refused", "Connection reset")  # ECONNREFUSED and ECONNRESET
 HELLO_CHANNEL: Final = b"__sentinel__:hello"

@@ -11,11 +11,13 @@ from pathlib import Path
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from sentrio.node.config import SetError
 from sentrio.node.engine.session import TLS_MEMORY
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.system import tls
+from sentrio.node.system.network import SecureConnector, SystemNetwork
 from sentrio.node.system.tls_wire import TlsWire
 from sentrio.node.system.wire import Wire, open_wire
 from sentrio.testing import free_port, scale_timeout
@@ -36,6 +38,19 @@ async def test_slow_handshakes_are_ended(tmp_path: Path) -> None:
             assert not await stream.receive_some(100)
     log = (tmp_path / "log").read_text()
     assert "Error accepting a client connection: no handshake within " in log
+
+
+async def test_a_handshake_outlasts_the_timeout_for_connecting(autojump_clock: MockClock) -> None:
+    ours, theirs = trio.socket.socketpair()
+
+    class Accepting(SystemNetwork):
+        async def connect(self, *_: object, **__: object) -> trio.abc.Stream:
+            return trio.SocketStream(ours)
+
+    connector = SecureConnector(Accepting(), lambda: ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), "a")
+    with theirs, pytest.raises(TimeoutError):
+        await connector.connect("busy", 1, timeout_seconds=2)
+    assert autojump_clock.current_time() == 10
 
 
 async def test_python_that_hides_openssl(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -18,6 +18,7 @@ from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.login import Credentials
 from sentrio.node.replication.sync.machine.codec import decode, encode
 from sentrio.node.replication.sync.machine.messages import VoteRequest, VoteResponse
+from sentrio.node.system.network import MIN_TLS_HANDSHAKE_TIMEOUT_SECONDS
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -82,8 +83,12 @@ class SentinelConnections:
             while True:
                 await mailbox.is_filled.wait()
                 mailbox.is_filled = trio.Event()
+                needs_handshake = config.boolean("tls-replication") and not connection.is_open
+                extra = MIN_TLS_HANDSHAKE_TIMEOUT_SECONDS if needs_handshake else 0.0
                 try:
-                    reply = await connection.call("SENTINEL", "SYNC-VOTE", encode(mailbox.request))
+                    reply = await connection.call(
+                        "SENTINEL", "SYNC-VOTE", encode(mailbox.request), extra_timeout=extra
+                    )
                     response = decode(
                         VoteResponse, reply if isinstance(reply, bytes | str) else b""
                     )

@@ -342,13 +342,16 @@ def test_nodes_that_are_heard_but_not_reached_are_tried_once_a_second() -> None:
     assert seconds <= attempts <= 1.2 * seconds + 1
 
 
-def test_a_connection_that_is_not_accepted_is_tried_again_after_two_seconds() -> None:
+@pytest.mark.parametrize(("tls", "timeout"), [(False, 2000), (True, 10_000)])
+def test_a_connection_that_does_not_open_is_tried_again(tls: bool, timeout: int) -> None:
     stage = Stage("abm")
+    stage.machine.state.tls = tls
+    stage.machine.save()
     stage.stop("b")
     stage.move("b", stage.fakes["b"].ip)
     stage.run(TICK)
     assert len(stage.connected) == 1
-    stage.run(2000 - TICK)
+    stage.run(timeout - TICK)
     assert len(stage.connected) == 1
     stage.run(TICK)
     assert len(stage.connected) == 2

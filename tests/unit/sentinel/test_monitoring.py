@@ -182,10 +182,11 @@ def test_an_attempt_to_connect_that_hangs_is_given_up() -> None:
     opened, stage.open = stage.open, lambda link, connection_type: None  # type: ignore[method-assign]
     stage.run(1200)
     stage.closed.clear()
+    stage.run(8000)
+    assert not stage.closed  # a busy server may be slow with its TLS handshake
+    stage.open = opened  # type: ignore[method-assign]
     stage.run(3000)
     assert (MASTER, "commands") in stage.closed
-    stage.open = opened  # type: ignore[method-assign]
-    stage.run(4000)
     assert stage.master.link.commands_open
 
 
