@@ -18,6 +18,7 @@ import trio
 
 from sentrio.cluster.operator.observer.observer import DeploymentObserver
 from sentrio.cluster.operator.observer.survey import Cause, FailoverEvent, LogEvent, Survey
+from sentrio.cluster.operator.top.command import observe_once
 from sentrio.node.client.address import Address
 from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import SystemNetwork
@@ -81,6 +82,21 @@ def test_json(cluster: Sequence[ClusterNode]) -> None:
     assert roles == ["master", "replica"] * 3
     assert document["nodes"][0]["slots"][0][0] == 0
     assert document["nodes"][1]["master"] == document["nodes"][0]["address"]
+
+
+async def test_a_single_survey_waits_for_a_slow_server(node: ServerProcess) -> None:
+    entry = Address(*node.address)
+    observer = DeploymentObserver(SystemNetwork(), [entry], Credentials(), scale_timeout(LIMIT))
+
+    async def resume_once_shown_as_silent() -> None:
+        await observer.has_surveyed.wait()
+        node.resume()
+
+    node.pause()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(resume_once_shown_as_silent)
+        survey = await observe_once(observer)
+    assert [server.state for server in survey.all()] == ["ok"]
 
 
 def observe(entry: ServerProcess, act: Any, is_done: Any) -> tuple[Survey, list[LogEvent]]:

@@ -104,6 +104,17 @@ class DeploymentObserver:
         self._changed = trio.Event()
         self.has_surveyed = trio.Event()  # set with the first survey
 
+    @property
+    def timeout(self) -> float:
+        """How many seconds a server may take to answer."""
+        return self._pool.timeout
+
+    @property
+    def is_undecided(self) -> bool:
+        """Whether a server that is shown as connecting or silent may still answer in time."""
+        probes = (*self._nodes.probes.values(), *self._sentinels.probes.values())
+        return any(probe.is_undecided(trio.current_time()) for probe in probes)
+
     async def call(self, address: Address, *words: Word) -> Reply:
         """Send a request to a node or a sentinel. Raises ErrorReply, Unreachable."""
         if address in self._sentinels.probes:

@@ -81,6 +81,10 @@ class ServerProbe:
         """Return whether the server has answered, failed, or not answered in time."""
         return self.has_answered or self.measure_silence(now) is not None
 
+    def is_undecided(self, now: float) -> bool:
+        """Return whether the first answer or a late one is outstanding, and has not timed out."""
+        return not self.fault and (not self.has_answered or self.measure_silence(now) is not None)
+
     def measure_silence(self, now: float) -> float | None:
         """Return for how many seconds the server has not answered, or None if it answers."""
         since = self.silent_since

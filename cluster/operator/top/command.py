@@ -23,7 +23,6 @@ from sentrio.cluster.operator.deployment.errors import (
 from sentrio.cluster.operator.deployment.local.plan import FIRST_PORT
 from sentrio.cluster.operator.observer.observer import DeploymentObserver
 from sentrio.cluster.operator.observer.survey import (
-    CONNECTING,
     Cause,
     FailoverEvent,
     NodeStatus,
@@ -155,16 +154,20 @@ async def observe(observer: DeploymentObserver, app: Top) -> int:
 
 
 async def observe_once(observer: DeploymentObserver) -> Survey:
-    """Return the first survey that has all nodes, and all sentinels if they answer in time."""
+    """Return the first survey that has all nodes, and all sentinels if they answer in time.
+
+    The live view marks a server after a second of silence, and corrects that later. This survey is
+    final, so each server gets the whole timeout.
+    """
     with trio.CancelScope() as scope:
 
         def examine(survey: Survey) -> None:
-            states = [sentinel.state for sentinel in survey.sentinels]
-            is_complete = len(states) >= observer.sentinels and CONNECTING not in states
-            if is_complete and (observer.has_loaded_history or not states):
+            is_complete = len(survey.sentinels) >= observer.sentinels and not observer.is_undecided
+            if is_complete and (observer.has_loaded_history or not survey.sentinels):
                 scope.cancel()
             elif scope.deadline == math.inf:
-                scope.deadline = trio.current_time() + SENTINEL_DISCOVERY_TIMEOUT_SECONDS
+                limit = SENTINEL_DISCOVERY_TIMEOUT_SECONDS + observer.timeout
+                scope.deadline = trio.current_time() + limit
 
         await observer.run(examine)
     return observer.survey
