@@ -21,7 +21,7 @@ from sentrio.node.client.codec import (
     encode_requests,
     finish_call,
 )
-from sentrio.node.client.errors import Unreachable
+from sentrio.node.client.errors import Disconnected, Unreachable
 from sentrio.node.client.login import Credentials, check_login, plan_login
 from sentrio.node.system.network import Connector, describe_failure, socket_of
 
@@ -168,7 +168,8 @@ class AsyncConnection:
                 fault = describe_failure(error)
             else:
                 raise
-            raise Unreachable(f"{self.address}: {fault or 'connection lost'}") from None
+            kind = Disconnected if isinstance(error, trio.BrokenResourceError) else Unreachable
+            raise kind(f"{self.address}: {fault or 'connection lost'}") from None
 
     async def _open(self) -> trio.abc.Stream:
         """Return the stream, after connecting and logging in if necessary."""

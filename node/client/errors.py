@@ -31,6 +31,10 @@ class Unreachable(ConnectionError):
     """
 
 
+class Disconnected(Unreachable):
+    """An established connection was closed or reset. The server may be well."""
+
+
 class StillLoading(Unreachable):
     """A node is loading its data, as a replica does in a full resync."""
 

@@ -132,6 +132,9 @@ STAGES: Final = {
         printf '%s\\n' 'port 27000' 'sentinel monitor-cluster shop 127.0.0.1 7000 1' >sentinel.conf
         sentrio sentinel sentinel.conf
         wait_for eval "redis-cli -p 27000 SENTINEL MASTERS | grep -c shop/ | grep 3" """,
+    # At some point after the examples of `failover`, the sentinel would disconnect the clients of
+    # the former masters, and `call` does not repeat a command that is cut off.
+    "sentrio cluster call": "redis-cli -p 27000 SHUTDOWN",
 }
 
 # Parts of commands that cannot run here as written: what runs instead, and why.

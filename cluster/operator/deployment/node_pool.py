@@ -18,7 +18,7 @@ from sentrio.cluster.operator.deployment.topology import Member, Topology
 from sentrio.node.client.address import Address, NodeAddress, get_node_id
 from sentrio.node.client.codec import Reply, Request, Word, finish_call
 from sentrio.node.client.connection import AsyncConnection
-from sentrio.node.client.errors import ErrorReply, StillLoading, Unreachable
+from sentrio.node.client.errors import Disconnected, ErrorReply, StillLoading, Unreachable
 from sentrio.node.client.info import count_keys, parse_info
 from sentrio.node.client.login import Credentials
 from sentrio.node.client.topology import NodeLine, NotClusterNodes, View, parse_view
@@ -35,6 +35,8 @@ FAILED_NODE_TIMEOUT_SECONDS: Final = 2.0
 """Seconds to wait for a node that other nodes report as failed."""
 LOADING_TIMEOUT_SECONDS: Final = 600.0
 """Seconds to wait for a node that is loading its data."""
+MAX_DISCONNECTIONS: Final = 3
+"""How often a repeatable request is sent again: once for each of the usual three sentinels."""
 
 
 class NodePool:
@@ -110,19 +112,20 @@ class NodePool:
     async def send_repeatable(
         self, address: Address, requests: Sequence[Request], database: int = 0
     ) -> list[Reply]:
-        """Like :meth:`pipeline`, but send again at once if a pooled connection turns out closed.
+        """Like :meth:`pipeline`, but send again at once if the node closes the connection.
 
         Sentinels disconnect the clients of a former master, although it is well.
         """
         key = (address, get_node_id(address), database)
-        is_pooled, deadline = bool(self._idle.get(key)), trio.current_time() + self.timeout
-        try:
-            return await self.pipeline(address, requests, database)
-        except Unreachable:
-            if not is_pooled or trio.current_time() >= deadline:
-                raise
-        for connection in self._idle.pop(key, ()):
-            connection.close()
+        deadline = trio.current_time() + self.timeout
+        for _ in range(MAX_DISCONNECTIONS):
+            try:
+                return await self.pipeline(address, requests, database)
+            except Disconnected:
+                if trio.current_time() >= deadline:
+                    raise
+            for connection in self._idle.pop(key, ()):
+                connection.close()
         return await self.pipeline(address, requests, database)
 
     async def call_when_loaded(self, address: Address, *words: Word) -> Reply:

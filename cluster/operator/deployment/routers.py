@@ -59,7 +59,7 @@ async def _find_answering(
 
     async def ask(server: Address) -> None:
         try:
-            (reply,) = await pool.pipeline(server, [["INFO", "router"]])
+            (reply,) = await pool.send_repeatable(server, [["INFO", "router"]])
         except Unreachable as error:
             errors[server] = error
         else:

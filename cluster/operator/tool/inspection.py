@@ -217,6 +217,9 @@ async def call_all(
         for member in chosen:
             display.say(f"{member.name}: {' '.join(words)}")
         return {"nodes": [member.id for member in chosen]}, True
+    # The command cannot be repeated, and after a failover the sentinels may have closed the
+    # survey's connections.
+    pool.close()
     answers = await pool.broadcast(chosen, [list(words)])
     replies = []
     ok = True

@@ -11,6 +11,7 @@ import trio.testing
 
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.deployment.routers import find_entry
 from sentrio.cluster.operator.tool.membership import del_node
 from sentrio.cluster.operator.tool.move_options import MoveOptions
 from sentrio.node.client.address import Address
@@ -29,6 +30,7 @@ class Network(SystemNetwork):
         self.nodes = {1: A, 2: B}  # by port
         self.writes: list[tuple[str, list[bytes]]] = []
         self.loaded_at = -math.inf  # until then B is loading
+        self.disconnections = 0  # how many of the next requests end their connection
         self._nursery = nursery
 
     async def connect(
@@ -43,6 +45,10 @@ class Network(SystemNetwork):
         async for data in stream:
             reader.feed(bytes(data))
             while argv := reader.gets():
+                if self.disconnections:
+                    self.disconnections -= 1
+                    await stream.aclose()
+                    return
                 if node == B and trio.current_time() < self.loaded_at:
                     await stream.send_all(b"-LOADING the dataset\r\n")
                     continue
@@ -76,6 +82,18 @@ async def test_a_request_for_a_member_reaches_no_other_node(network: Network) ->
     with pytest.raises(Unreachable, match="another node"):
         await pool.call(member.address, "SECOND")
     assert network.writes == [(B, [b"FIRST"])]
+
+
+async def test_a_former_master_whose_clients_are_disconnected(network: Network) -> None:
+    pool = NodePool(network, Address("h", 1), Credentials(), 5)
+    network.disconnections = 3
+    assert await find_entry(pool, [pool.entry]) == pool.entry
+    network.disconnections = 3
+    assert set((await pool.survey()).members) == {A, B}
+    network.disconnections = 1
+    with pytest.raises(Unreachable):
+        await pool.call(pool.entry, "INCR", "counter")
+    assert network.writes == []
 
 
 async def test_a_foreign_cluster_at_the_entry_is_not_adopted(network: Network) -> None:
