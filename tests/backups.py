@@ -7,6 +7,7 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Final
 
 from sentrio.node.rdb.reader import RdbReader
 from sentrio.node.structures.collection import Limits
@@ -14,6 +15,8 @@ from sentrio.testing import ServerProcess, scale_timeout
 from sentrio.testing.programs import SENTRIO
 from tests.clusters import Outcome, run_tool
 from tests.keyspaces import CODECS
+
+PAUSE: Final = ("--max-pause", str(min(10, scale_timeout(5))))
 
 
 def list_login_options(server: ServerProcess) -> list[str]:
@@ -26,7 +29,7 @@ def list_login_options(server: ServerProcess) -> list[str]:
 
 def back_up(server: ServerProcess, folder: Path, *options: str) -> Outcome:
     """Run `backup`. Its messages are in the outcome's ``stderr``."""
-    words = [server.endpoint, str(folder), *list_login_options(server), *options]
+    words = [server.endpoint, str(folder), *list_login_options(server), *PAUSE, *options]
     return run_tool("backup", *words, "--json")
 
 

@@ -26,7 +26,7 @@ from sentrio.node.protocol.slots import key_slot
 from sentrio.node.system.network import SystemNetwork
 from sentrio.testing import Cluster, Sentinels, ServerProcess, scale_timeout, wait_until
 from tests.background import Background
-from tests.backups import back_up, expect, read_strings, restore, running_tool, wait_for_tool
+from tests.backups import PAUSE, back_up, expect, read_strings, restore, running_tool, wait_for_tool
 from tests.clusters import count_blocked
 from tests.conftest import require_newest, require_oracle, require_valkey
 from tests.servers import node_command
@@ -37,7 +37,6 @@ ACCOUNTS: Final = [b"account:%d" % number for number in range(30)]
 BALANCE: Final = 1000
 # One key in each of three shards, in the order of the slots.
 FIRST, SECOND, THIRD = STEPS = (b"b", b"c", b"a")
-PAUSE: Final = ("--max-pause", str(min(10, scale_timeout(2))))
 
 
 @pytest.fixture
@@ -107,7 +106,7 @@ def running_bank(cluster: Cluster, folder: Path) -> Iterator[Callable[[], None]]
             wait_for_progress(*tellers, stepper)
             acknowledged = stepper.done
             place = folder / str(next(numbers))
-            expect(back_up(cluster.nodes[-1], place, *PAUSE))
+            expect(back_up(cluster.nodes[-1], place))
             saved = read_strings(place)
             assert sum(int(saved[key]) for key in ACCOUNTS) == BALANCE * len(ACCOUNTS)
             check_order(saved, acknowledged)
@@ -175,7 +174,7 @@ def test_a_slot_that_is_half_moved(tmp_path: Path, node: ServerProcess) -> None:
         source.call("MIGRATE", target.ip, target.port, "{b}moved", 0, 10_000)
         source.call("MIGRATE", target.ip, target.port, "{b}both", 0, 10_000, "COPY")
         source.call("SET", "{b}both", "newer")
-        expect(back_up(source, tmp_path, *PAUSE))
+        expect(back_up(source, tmp_path))
     assert expect(restore(node, tmp_path)).document["keys"] == 3
     assert node.call("MGET", "{b}stays", "{b}moved", "{b}both") == ["1", "2", "newer"]
 
@@ -253,7 +252,7 @@ def test_order_is_kept_with_default_settings(
             for number in range(4):
                 wait_for_progress(stepper)
                 acknowledged = stepper.done
-                expect(back_up(masters[0], tmp_path / str(number), *PAUSE))
+                expect(back_up(masters[0], tmp_path / str(number)))
                 check_order(read_strings(tmp_path / str(number)), acknowledged)
             wait_for_progress(stepper)
 

@@ -22,7 +22,15 @@ from tests.servers import node_command
 AXE: Final = "axe-core@4.14.1"
 # Harmless, but a browser would show that it has taken it for markup.
 HOSTILE: Final = "\"'><img id=injected src=/x><b id=injected>{{7*7}}</b>&amp;../?a=#\u202e".encode()
-FILL: Final = "for i = ARGV[1], ARGV[1] + 49999 do redis.call('ZADD', KEYS[1], i, 'm' .. i) end"
+# Short, since the sentinels replace a master that a script blocks for two seconds.
+FILL: Final = """
+local words = {}
+for i = ARGV[1], ARGV[1] + 1999 do
+    words[#words + 1] = i
+    words[#words + 1] = 'm' .. i
+end
+redis.call('ZADD', KEYS[1], unpack(words))
+"""
 PHONE: Final = {"width": 360, "height": 740}
 
 
@@ -188,8 +196,9 @@ def test_charts_show_the_samples(page: Page) -> None:
 
 def test_a_key_of_a_million_elements(page: Page, deployment: Deployment) -> None:
     client = deployment.client
-    for first in range(0, 1_000_000, 50_000):
+    for first in range(0, 1_000_000, 2000):
         client.eval(FILL, 1, "ranking", first)
+        client.wait(1, 0)  # or the replication stream would count as output below
     client.config_resetstat()
     page.get_by_role("link", name="Keys").click()
     page.get_by_label("Pattern").fill("rank*")

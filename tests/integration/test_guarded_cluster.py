@@ -61,11 +61,16 @@ def fail_over(cluster: Cluster, victims: list[ClusterNode]) -> None:
             assert address == [b"127.0.0.1", b"%d" % heirs[victim.name].port]
     for victim in victims:
         victim.launch()
+
+    def has_returned(victim: ClusterNode, heir: str) -> bool:
+        return follows(victim, heir) and victim.id == ids[victim.name]
+
     for victim in victims:
         victim.wait_until_ready()
         heir = heirs[victim.name].id
-        cluster.wait_until(partial(follows, victim, heir), "the return of the old master")
-        assert victim.id == ids[victim.name]
+        # Each sentinel disconnects the old master's clients once it is a replica, so a request
+        # outside of a wait could be cut off.
+        cluster.wait_until(partial(has_returned, victim, heir), "the old master, with its ID")
 
     def is_watched() -> bool:
         for sentinel in cluster.sentinels:

@@ -77,7 +77,7 @@ def count_masters(document: Any) -> tuple[int, int]:
     return sum(bool(node["slots_count"]) for node in document["nodes"]), len(document["nodes"])
 
 
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(scale_timeout(600))
 def test_a_cluster_grows_and_shrinks(place: LocalCluster) -> None:
     place.start("--shards", "1")
     data = {f"key:{number}".encode(): os.urandom(2000) for number in range(2000)}
