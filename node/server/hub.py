@@ -935,8 +935,12 @@ class Hub:
 
     def check_output_limit(self, connection: Connection) -> None:
         """Disconnect a client that does not read its replies (client-output-buffer-limit)."""
-        if self.engine.output_limits.is_exceeded(connection.session):
+        session = connection.session
+        was_congested = session.is_congested
+        if self.engine.output_limits.is_exceeded(session):
             self.drop(connection)
+        elif was_congested and not session.is_congested:
+            connection.wake()  # no event would resume the backlog of this proxy
 
     # Ending.
 

@@ -15,7 +15,14 @@ import pytest
 
 from sentrio.cluster.router.router import MIN_POOL_LIMIT
 from sentrio.node.protocol.slots import key_slot
-from sentrio.testing import Cluster, RouterProcess, free_port, scale_timeout, wait_until
+from sentrio.testing import (
+    Cluster,
+    RouterProcess,
+    ServerProcess,
+    free_port,
+    scale_timeout,
+    wait_until,
+)
 from tests.clusters import OURS, REAL, count_blocked, make_cluster
 from tests.conftest import require_oracle
 from tests.servers import node_command
@@ -345,6 +352,21 @@ def test_large_replies_do_not_fail_other_requests(cluster: Cluster, process: Rou
         assert b"client-output-buffer-limit" in text_of(first)
         assert pages == [b"x" * 500_000] * 40
         assert isinstance(count, int)
+
+
+def test_a_node_resumes_a_proxy_that_has_almost_caught_up() -> None:
+    """The periodic check of clients ends the congestion, while a part of a reply is unsent."""
+    with (
+        # Unlike TCP's, the buffer of a Unix socket is too small for that part.
+        ServerProcess(node_command(), "--unixsocket", "node.sock") as node,
+        Client(str(node.folder / "node.sock")) as proxy,
+        proxy.socket.makefile("rb") as replies,
+    ):
+        assert not isinstance(proxy("HELLO", 2, "PROXY"), Error)
+        assert proxy("SETRANGE", "large", 4_000_000, "x") == 4_000_001
+        proxy.send_raw(encode(["GET", "large"]) + encode(["SET", "next", 1]))
+        assert len(replies.read(3_100_000)) == 3_100_000
+        wait_until(lambda: node.call("EXISTS", "next"), "the request after the large reply")
 
 
 def test_replies_on_their_way_count_towards_the_limit(cluster: Cluster) -> None:
