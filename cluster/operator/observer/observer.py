@@ -115,9 +115,13 @@ class DeploymentObserver:
         probes = (*self._nodes.probes.values(), *self._sentinels.probes.values())
         return any(probe.is_undecided(trio.current_time()) for probe in probes)
 
+    def is_sentinel(self, address: Address) -> bool:
+        """Return whether a sentinel has this address, even one that no survey has listed yet."""
+        return address in self._sentinels.probes
+
     async def call(self, address: Address, *words: Word) -> Reply:
         """Send a request to a node or a sentinel. Raises ErrorReply, Unreachable."""
-        if address in self._sentinels.probes:
+        if self.is_sentinel(address):
             return await self._sentinels.call(address, *words)
         return await self._pool.call(address, *words)
 

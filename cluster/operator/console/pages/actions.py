@@ -28,7 +28,6 @@ from sentrio.cluster.operator.observer.actions import (
     PendingAction,
     plan_failover,
 )
-from sentrio.cluster.operator.observer.survey import ServerRole
 from sentrio.cluster.operator.tool.backup.saving import BackupRequest, back_up
 from sentrio.cluster.operator.tool.move_options import MoveOptions
 from sentrio.cluster.operator.tool.reshaping import RebalanceRequest, rebalance
@@ -94,11 +93,11 @@ async def _plan_failover(visit: Visit) -> PendingAction:
     node = visit.find_server(visit.get("server"))
 
     async def call(address: Address, *words: Word) -> Reply:
-        if visit.find_server(str(address)).role is ServerRole.SENTINEL:
+        if observer.is_sentinel(address):
             await account.require_right("FAILOVER", master=node.master or node.address)
             return await observer.call(address, *words)
         with closing(account.open_pool()) as pool:
-            return await pool.call(address, *words)
+            return await pool.call(visit.find_server(str(address)).address, *words)
 
     old = str(node.master or node.address)
     action = plan_failover(observer, node, call)
