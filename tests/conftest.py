@@ -7,7 +7,7 @@ import shutil
 import signal
 import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from itertools import count
 from pathlib import Path
 from typing import NoReturn
@@ -18,6 +18,7 @@ from hypothesis import HealthCheck, Phase, settings
 import sentrio
 from sentrio.node.system.compilation import BUILD
 from sentrio.testing import ServerProcess
+from sentrio.testing.pool import FixturePool
 from tests.installation import stale_modules
 from tests.oracles import read_version
 from tests.servers import (
@@ -118,6 +119,16 @@ def _lack(program: str, *, is_fetched: bool = False) -> NoReturn:
     if os.environ.get("CI") == "true":
         pytest.fail(reason)
     pytest.skip(reason)
+
+
+@pytest.fixture(scope="module")
+def _sentrio_pool(_sentrio_pool: FixturePool) -> Iterator[FixturePool]:
+    """Share the plugin's servers only within a file.
+
+    Few files use them, and in each worker their heartbeats would slow down the rest of the run.
+    """
+    with closing(FixturePool()) as pool:
+        yield pool
 
 
 @pytest.fixture(scope="session")
