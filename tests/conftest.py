@@ -126,6 +126,7 @@ def _sentrio_pool(_sentrio_pool: FixturePool) -> Iterator[FixturePool]:
     """Share the plugin's servers only within a file.
 
     Few files use them, and in each worker their heartbeats would slow down the rest of the run.
+    The plugin's own pool stays empty. It is requested because it applies `--sentrio-engine`.
     """
     with closing(FixturePool()) as pool:
         yield pool

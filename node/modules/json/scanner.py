@@ -124,6 +124,7 @@ def _skip_unescaped(text: bytes, at: i64) -> i64:
     """
     while True:
         word = read_i64_le(text, at)
+        # Without i64(), mypyc would fold that product into a constant on the heap.
         below = (word ^ 0x02 * ONES) - 0x21 * ONES | (word ^ i64(0x5C) * ONES) - ONES
         found = (below & ~word) >> 7 & ONES
         if found:

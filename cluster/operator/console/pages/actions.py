@@ -97,6 +97,7 @@ async def _plan_failover(visit: Visit) -> PendingAction:
             await account.require_right("FAILOVER", master=node.master or node.address)
             return await observer.call(address, *words)
         with closing(account.open_pool()) as pool:
+            # The lookup keeps the password from any server outside the deployment.
             return await pool.call(visit.find_server(str(address)).address, *words)
 
     old = str(node.master or node.address)

@@ -94,7 +94,7 @@ def _find_plain_end(text: bytes, start: i64) -> i64:
         while at < length and _IS_LETTER[text[at]]:
             at += 1
     if at - start == len(_MISSING) and text[start:at].lower() == _MISSING:
-        return 0
+        return 0  # it may form one token with a parenthesis
     is_delimited = at == length or text[at] == ord(" ") or bool(_KINDS[text[at]])
     return at if at > first and is_delimited else 0
 
