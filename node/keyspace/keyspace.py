@@ -80,7 +80,6 @@ class Keyspace:
         "lrm",
         "touches_keys",
         "is_shared",
-        "_children",
         "dirty",
         "pending",
         "notify_flags",
@@ -119,7 +118,6 @@ class Keyspace:
         self.lfu_decay_minutes = 1
         self.touches_keys = True  # False while a command must not update access clocks (NO-TOUCH)
         self.is_shared = False  # see `set_shared`
-        self._children: set[object] = set()
         set_tables_shared(False)  # an earlier server in this process may have ended during a save
 
         # Changes, which the engine settles after each command.
@@ -214,17 +212,15 @@ class Keyspace:
             used += db.value_memory
         return used
 
-    def set_shared(self, is_shared: bool, child: object = None) -> None:
-        """Set whether a forked child shares the memory. None is the child for persistence.
+    def set_shared(self, is_shared: bool) -> None:
+        """Set whether a forked child is writing a snapshot of the data.
 
-        While any does, reads do not update access clocks, which would cause copy-on-write.
+        As in Redis, optional writes wait meanwhile, because they would cause copy-on-write: access
+        clocks, defragmentation and the resizing of tables. The children of slow reads do not count.
+        Any client can keep one of those alive, and ``slow-read-max-memory`` bounds their copies.
         """
-        if is_shared:
-            self._children.add(child)
-        else:
-            self._children.discard(child)
-        self.is_shared = len(self._children) > 0
-        set_tables_shared(self.is_shared)
+        self.is_shared = is_shared
+        set_tables_shared(is_shared)
 
     def inhibit_expiry(self, reason: int, on: bool) -> None:
         """Add or remove a reason, such as LOADING_DATA, not to delete expired keys."""

@@ -14,7 +14,7 @@ KeyInfo = tuple[bytes, int | None, int]
 Row = tuple[bytes, Value, int | None, int]
 
 def set_shared(is_shared: bool, /) -> None:
-    """Tell all tables whether a forked child shares their memory.
+    """Tell all tables whether a snapshot's child shares their memory.
 
     While it does, commands do not update access clocks, which would cause copy-on-write.
     """

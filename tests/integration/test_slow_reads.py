@@ -14,6 +14,7 @@ import pytest
 import redis
 
 from sentrio.node.server.connection import MAX_HALF_CLOSE_DELAY_MS
+from sentrio.node.system.heap import CAN_MOVE
 from sentrio.node.types.list.commands import NEAR_ELEMENTS
 from sentrio.testing import Cluster, Server, ServerProcess, wait_until
 from tests.servers import node_command
@@ -240,6 +241,32 @@ def test_a_read_ends_with_its_client(node: ServerProcess) -> None:
         # Only its delay tells a disconnection from a half-close, so there is nothing to poll.
         time.sleep(2 * MAX_HALF_CLOSE_DELAY_MS / 1000)
     wait_without_children(node)
+
+
+def test_a_slow_reader_suspends_no_background_work() -> None:
+    directives = ("--maxmemory-policy", "allkeys-lfu", "--lfu-log-factor", "0")
+    with ServerProcess(node_command(), *DIRECTIVES, *directives) as node, Client(node) as client:
+        fill_long(client)
+        client("MSET", *(f"key:{number // 2}" for number in range(2 * MEMBERS)))
+        client("DEL", *(f"key:{number}" for number in range(1, MEMBERS, 2)))
+        with Client(node) as reader:
+            reader.send(*READ_LONG)
+            child = find_child(node)
+
+            before = node.call("OBJECT", "FREQ", "key:0")
+            client.pipeline([[b"GET", b"key:0"]] * 10)
+            assert node.call("OBJECT", "FREQ", "key:0") > before
+
+            node.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+            node.call("SET", "key:0", "value")
+            wait_until(lambda: node.call("OBJECT", "IDLETIME", "key:0") >= 2, "the key is idle")
+            node.call("GET", "key:0")
+            assert node.call("OBJECT", "IDLETIME", "key:0") < 2
+
+            if CAN_MOVE:
+                node.call("MEMORY", "PURGE")
+                wait_until(lambda: count(node, "active_defrag_hits"), "defragmentation")
+            assert child.is_running()
 
 
 def test_a_client_that_closes_its_side_at_once_gets_its_reply(node: ServerProcess) -> None:

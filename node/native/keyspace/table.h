@@ -52,8 +52,8 @@ typedef struct {
     PyObject *limits;          /* Packer.limits */
 } KeyTable;
 
-/* Whether a forked child shares the memory. Tables then avoid writes that would copy pages: they
-   update no clocks, merge no slots, and split slots later. */
+/* Whether a snapshot's child shares the memory. Tables then avoid writes that would copy pages:
+   they update no clocks, merge no slots, and split slots later. */
 extern int table_is_shared;
 
 /* Initialize a zeroed table. On failure, return 0 with an exception set. */

@@ -35,7 +35,7 @@ RETRY_FACTOR: Final = 100
 
 
 class Defragmentation(Component):
-    """The task that defragments the data. It pauses while a child or a script needs them."""
+    """The task that defragments the data. It pauses during a snapshot or a script."""
 
     def __init__(self, server: Server, types: Sequence[DataType]) -> None:
         super().__init__(server.engine)

@@ -237,7 +237,6 @@ class SlowReads(Component):
                     "processes and open files."
                 )
             return None
-        engine.keyspace.set_shared(True, child)
         engine.observers.report_stall(b"fork", engine.clock.monotonic_ns() - began_ns)
         self._total += 1
         self._has_children.set()
@@ -255,9 +254,7 @@ class SlowReads(Component):
         self._has_room.set()
 
     def _reap(self, *, wait: bool) -> None:
-        for child in [child for child in self._exiting if child.reap(wait=wait)]:
-            self._exiting.remove(child)
-            self.engine.keyspace.set_shared(False, child)
+        self._exiting = [child for child in self._exiting if not child.reap(wait=wait)]
 
     def session_closed(self, session: Session) -> None:
         for relay in [each for each in self._tickets.values() if each.session is session]:
