@@ -12,7 +12,7 @@ if not __package__:
     # Python has put this file's folder first in its path. Imports need its parent instead.
     sys.path[0] = __file__.rpartition("/")[0].rpartition("/")[0] or "."
 
-from sentrio.node.system.collector import relax_collector
+from sentrio.node.system.collector import postpone_collection
 
 SERVERS: Final = ("node", "sentinel")
 NAMES: Final = {
@@ -35,7 +35,7 @@ def main() -> None:
 
         run = run_node if words[0] == "node" else run_sentinel
         sys.exit(run(words[1:]))
-    relax_collector()
+    postpone_collection()
     from sentrio import command_line  # servers do not need click
 
     command_line.main(words, prog_name="sentrio")

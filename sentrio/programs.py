@@ -5,6 +5,7 @@ They accept the arguments of redis-server and redis-sentinel.
 
 from __future__ import annotations
 
+import gc
 import linecache
 import os
 import sys
@@ -35,7 +36,7 @@ from sentrio.node.server.title import NAME, Title
 from sentrio.node.services.memory.page_release import PageRelease
 from sentrio.node.system.cgroup import find_memory_limit
 from sentrio.node.system.clock import Clock, choose_clock
-from sentrio.node.system.collector import tune_collector
+from sentrio.node.system.collector import FULL_PASS_INTERVAL_SECONDS, tune_collector
 from sentrio.node.system.compilation import BUILD
 from sentrio.node.system.files import Files, choose_files
 from sentrio.node.system.heap import install_allocator
@@ -357,6 +358,7 @@ async def run_server(
     take_short_slices()
     async with trio.open_nursery() as nursery:
         await nursery.start(watch_signals, server)
+        nursery.start_soon(collect_garbage)
         nursery.start_soon(release_startup_memory)
         try:
             await server.run(initialized=initialized, ready=ready)
@@ -382,6 +384,13 @@ async def release_startup_memory() -> None:
         await trio.lowlevel.checkpoint()
     release_code(mappings)
     release_memory()
+
+
+async def collect_garbage() -> None:
+    """Run the collector's periodic full passes, which :func:`tune_collector` keeps short."""
+    while True:
+        await trio.sleep(FULL_PASS_INTERVAL_SECONDS)
+        gc.collect()
 
 
 def allow_more_clients(config: Config, log: Log) -> None:

@@ -52,6 +52,7 @@ class CompletionLog(Component):
         self._is_serving = False
         self._is_enabled = sync.is_enabled
         self._streams: dict[Session, RecordedStream] = {}
+        self._closed_sessions: list[Session] = []  # their streams are released in the next tick
         self._by_name: dict[bytes, RecordedStream] = {}  # those with a name
         self._closed_ns: dict[bytes, int] = {}  # when this master saw them closed, oldest first
         # Lines that wait until the log may grow. The table does not depend on their order.
@@ -175,6 +176,8 @@ class CompletionLog(Component):
 
     def session_closed(self, session: Session) -> None:
         stream = self._streams.pop(session, None)
+        if stream is not None:
+            self._closed_sessions.append(session)
         if stream is None or not stream.name:
             return
         del self._by_name[stream.name]
@@ -220,6 +223,12 @@ class CompletionLog(Component):
     # Time.
 
     def tick(self, now_ns: int) -> None:
+        # A session and its stream refer to each other. The cycle cannot be broken when the session
+        # closes, because a request that is still running must be recorded. None runs during a tick.
+        while self._closed_sessions:
+            session = self._closed_sessions.pop()
+            session.stream = None
+            session.set_gate(GATE_STREAM, False)
         if not self._is_serving or self.engine.keyspace.expiry_inhibitors:
             return
         for stream in self._acknowledged:

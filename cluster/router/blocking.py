@@ -460,12 +460,15 @@ class _CrossSlotWait(_BlockedTask):
         """Reply in time, even if a shard has no master, unless it may have taken an element."""
         deadline = trio.current_time() + (self._timeout or 1e9)
         reply = b""
-        with trio.move_on_at(deadline + GRACE_MS / 1000) as grace:
-            reply = await self._repeat(deadline)
-        if grace.cancelled_caught and self._job is not None and not self._job.cancel():
-            await self._job_ended.wait()
-            if not self._job_reply.startswith((*NOT_EXECUTED, *NULLS)):
-                reply = self._job_reply
+        try:
+            with trio.move_on_at(deadline + GRACE_MS / 1000) as grace:
+                reply = await self._repeat(deadline)
+            if grace.cancelled_caught and self._job is not None and not self._job.cancel():
+                await self._job_ended.wait()
+                if not self._job_reply.startswith((*NOT_EXECUTED, *NULLS)):
+                    reply = self._job_reply
+        finally:
+            self._job = None  # the job's callbacks refer back to this wait
         self._finish(reply or encode(NULL_ARRAY, self._client.session.protocol))
 
     async def _repeat(self, deadline: float) -> bytes:

@@ -211,8 +211,6 @@ class Router(Component):
 
     def session_closed(self, session: Session) -> None:
         self.session_reset(session)
-        if session.promises is not None:
-            session.promises.abandon()
 
     def session_reset(self, session: Session) -> None:
         """Close the client's own connections."""

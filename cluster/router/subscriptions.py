@@ -18,10 +18,10 @@ from sentrio.cluster.router.duplicates import Duplicates
 from sentrio.cluster.router.encoded import read_items, read_text
 from sentrio.cluster.router.guard import NO_SLOT, Client, RouterGuard
 from sentrio.cluster.router.upstream import (
-    Callback,
     Identity,
     Pool,
     Request,
+    RequestCallback,
     RequestGroup,
     UpstreamNode,
 )
@@ -136,7 +136,7 @@ class Subscriptions:
             request = self._make(client, slot, [word, *chosen])
             request.any_node = slot == NO_SLOT
             request.is_optional = skips_failed and slot != NO_SLOT and word != b"ssubscribe"
-            request.receiver = Callback(partial(take, request))
+            request.receiver = RequestCallback(take)
             self._dispatcher.send(pubsub_pool, request)
 
     def _make(self, client: Client, slot: int, argv: list[bytes]) -> Request:

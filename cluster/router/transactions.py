@@ -33,7 +33,7 @@ from sentrio.cluster.router.upstream import (
     DISCARDED,
     NOT_EXECUTED,
     UNCONFIRMED,
-    Callback,
+    RequestCallback,
     RequestGroup,
 )
 from sentrio.node.engine.command import ADMIN, NO_MANDATORY_KEYS, NOSCRIPT, READONLY, WRITE, Command
@@ -238,10 +238,10 @@ class TransactionRouter:
         request.any_node = slot == NO_SLOT
         batch, index = client.add()
 
-        def take(wire: bytes) -> None:
-            batch.fulfill(index, self._rewrite_reply(client, request, scans, wire))
+        def take(answered: Request, wire: bytes) -> None:
+            batch.fulfill(index, self._rewrite_reply(client, answered, scans, wire))
 
-        request.receiver = Callback(take)
+        request.receiver = RequestCallback(take)
         dispatcher.send(client.pool, request)
 
     def _rewrite_reply(

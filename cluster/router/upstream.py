@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
-from mypy_extensions import i64, mypyc_attr
+from mypy_extensions import i64
 
 from sentrio.node.engine.promises import SUPPRESSED, Promises
 from sentrio.node.engine.proxies import EXECUTED, ROUTER_NAME, TICKET
@@ -171,6 +171,19 @@ class Callback(Receiver):
         self._call(wire)
 
 
+class RequestCallback(Receiver):
+    """Calls a function with the request and its encoded reply.
+
+    A function that held on to the request itself would form a reference cycle with it.
+    """
+
+    def __init__(self, call: Callable[[Request, bytes], None]) -> None:
+        self._call = call
+
+    def take(self, request: Request, wire: bytes) -> None:
+        self._call(request, wire)
+
+
 class ChunkCallback(Callback):
     """Calls another function with the chunks of a long reply."""
 
@@ -228,7 +241,6 @@ class RequestGroup:
         return errors[0] if errors else wire
 
 
-@mypyc_attr(acyclic=True)
 class Request:
     """A request on its way to the owner of a slot.
 
@@ -457,6 +469,11 @@ class Pool:
         for upstream in list(self.upstreams.values()):
             upstream.close()
         self.holds = {}
+        # The callbacks belong to the pool's client, and would form a reference cycle with it.
+        self.prepare = None
+        self.on_push = None
+        self.on_loss = None
+        self.on_move = None
 
 
 class Upstream:

@@ -301,8 +301,9 @@ class Blocking:
                 del wait.db.blocking_keys[key]
             elif wait.wakes_on_replace:
                 wait.db.blocking_keys[key] -= 1
-        if wait.on_end is not None:
-            wait.on_end(wait)
+        on_end, wait.on_end = wait.on_end, None  # the callback's owner usually refers to the wait
+        if on_end is not None:
+            on_end(wait)
 
     @property
     def deadline_count(self) -> int:

@@ -212,6 +212,10 @@ class Engine:
             component.session_closed(session)
         self.sessions.pop(session.id, None)
         self.client_stats.remove(session)
+        # These all refer back to the session, and the cycles would keep it alive.
+        if session.promises is not None:
+            session.promises.abandon()
+        session.on_drained = None
         session.wake = None
         session.close = None
         session.retry = None

@@ -14,14 +14,11 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from mypy_extensions import mypyc_attr
-
 from sentrio.node.engine.session import LARGE_REPLY, Session
 
 SUPPRESSED: Final = -1  # the index of a reply that the client has turned off
 
 
-@mypyc_attr(acyclic=True)
 class ReplyBatch:
     """Consecutive replies of one client, of which ``missing`` are still placeholders."""
 

@@ -12,7 +12,6 @@ if TYPE_CHECKING:
 ARGUMENT_MEMORY: Final = 64  # bytes of a queued argument, besides its length
 
 
-@mypyc_attr(acyclic=True)
 class QueuedCommand:
     """A command that is queued for EXEC."""
 
@@ -23,7 +22,7 @@ class QueuedCommand:
         self.argv = argv
 
 
-@mypyc_attr(acyclic=True, free_list_len=1)
+@mypyc_attr(free_list_len=1)
 class Transaction:
     """An open transaction. It exists from MULTI until EXEC begins or it is discarded."""
 

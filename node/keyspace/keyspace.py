@@ -319,6 +319,7 @@ class Keyspace:
         for db in other.databases:
             if db.count:
                 move_to_trash(db, self.trash)
+        other.databases.clear()  # they refer back to their keyspace
         self.trash.notify_added()
 
     # The LFU counter: 16 bits of minutes, 8 bits of a logarithmic count (Redis's evict.c).

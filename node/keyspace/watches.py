@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 WATCH_MEMORY: Final = 256
 
 
-@mypyc_attr(acyclic=True, free_list_len=1)
+@mypyc_attr(free_list_len=1)
 class Watch:
     """A client's watch on one key. It is in ``Database.watches`` as long as the key is watched.
 

@@ -73,7 +73,7 @@ def _make_session(engine: Engine) -> Session:
     return session
 
 
-@mypyc_attr(acyclic=True, free_list_len=1)
+@mypyc_attr(free_list_len=1)
 class Invocation:
     """The engine's side of a :class:`Context`. :meth:`finish` must follow the module's code.
 

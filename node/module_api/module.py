@@ -152,6 +152,9 @@ class Module:
     ) -> ValueType[T]:
         """Declare a data type whose values are any Python objects.
 
+        A value must not contain reference cycles, or deleting it may never free its memory: the
+        garbage collector skips the dataset. Use ``weakref`` for a reference back to a parent.
+
         name             the reply of TYPE. It identifies the type in files, where Redis's format
                          requires exactly 9 letters, digits, ``-`` or ``_``
         save             serializes a value

@@ -133,8 +133,6 @@ class ForkChild(Component):
         assert not self.pid
         reading, writing = os.pipe()
         self._parent = os.getpid()
-        # Most objects that exist now are data, which the garbage collector need not scan.
-        gc.freeze()
         began = self._clock.monotonic_ns()
         try:
             pid = os.fork()

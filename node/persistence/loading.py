@@ -29,7 +29,6 @@ from sentrio.node.protocol.resp import OK, Error, Reply, ReplyError
 from sentrio.node.rdb.format import RdbError
 from sentrio.node.rdb.reader import RdbReader, Record
 from sentrio.node.server.server import LoadFailed
-from sentrio.node.system.collector import collector_paused
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -87,10 +86,9 @@ class Loading(Component):
     async def load(self) -> None:
         """Load the data at start. Raises LoadFailed after logging the reason."""
         self.enter()
-        with collector_paused():
-            for source in self.sources:
-                if await source():
-                    break
+        for source in self.sources:
+            if await source():
+                break
         self.leave()
 
     def enter(self, *, serving: bool = False) -> None:

@@ -681,6 +681,7 @@ class MasterLink:
             raise LinkLost(self._describe_loss(error.strerror or str(error))) from None
         finally:
             reader.end()
+            reader.failure = None  # its traceback refers back to the reader
             if sock is not None:
                 # A forked child may have a copy of the descriptor, so close() is not enough.
                 with contextlib.suppress(OSError):

@@ -125,7 +125,7 @@ class Script:
         self.check = _make_check(flags)  # the command that represents it to the guards
 
 
-@mypyc_attr(acyclic=True, free_list_len=1)
+@mypyc_attr(free_list_len=1)
 class ScriptRun:
     """The state of a running script."""
 

@@ -1,53 +1,71 @@
-"""Tunes the cyclic garbage collector to skip the dataset, which has no reference cycles."""
+"""Runs the cyclic garbage collector in short passes that do not traverse the dataset.
+
+The dataset has no reference cycles, and a pass over ten million keys would stop a server for a
+second. Most values are invisible to the collector anyway, but search indexes, consumer groups and
+the values of modules consist of ordinary Python objects.
+
+All three generations are collected, so a cycle is found however long its objects have lived. Only
+when a full pass takes longer than ``MAX_PASS_NS`` are its survivors *frozen*, which excludes them
+from later passes. So many survivors are nearly always data.
+
+A frozen object is still freed when its last reference is dropped, but not if it is part of a cycle.
+With thousands of clients, sessions and requests are frozen too, and so they must break their own
+cycles when they end. ``tests/simulation/cycles.py`` checks that they do.
+"""
 
 from __future__ import annotations
 
 import atexit
 import gc
-from collections.abc import Iterator
-from contextlib import contextmanager
+import time
 from typing import Final
 
-# The collector examines new container objects after this many net allocations.
-YOUNG_THRESHOLD: Final = 250
-NEVER: Final = 1_000_000_000
+# A young pass follows 250 net allocations, and a full pass about 10,000.
+THRESHOLDS: Final = (250, 5, 5)
+MAX_PASS_NS: Final = 2_000_000  # of processor time, so that a busy machine does not cause a freeze
+# A few cycles can hold large buffers without ever reaching a threshold.
+FULL_PASS_INTERVAL_SECONDS: Final = 10.0
 CLI_THRESHOLD: Final = 100_000  # more than all imports of a command create
+OLDEST_GENERATION: Final = 2
+
+_pass_began_ns = 0
 
 
 def tune_collector() -> None:
-    """Set up the process's collector for a server.
+    """Set up the process's collector for a server, and freeze what the imports have created.
 
-    New objects are examined once, because exceptions and tasks may form cycles. A pass takes well
-    under a millisecond. Objects that survive it are most likely data and are never examined again:
-    traversing even a part of the data would stop the server for tens of milliseconds.
+    The caller must also call ``gc.collect()`` every ``FULL_PASS_INTERVAL_SECONDS``.
     """
     gc.collect()
     gc.freeze()
-    gc.set_threshold(YOUNG_THRESHOLD, NEVER, NEVER)
+    gc.set_threshold(*THRESHOLDS)
+    gc.callbacks.append(_freeze_after_long_pass)
 
 
-def relax_collector() -> None:
-    """Set up the collector for a short-lived command-line tool.
-
-    Imports create many objects and hardly any garbage. With the default settings, collections would
-    take a third of the tool's CPU time, including the one at exit.
-    """
-    gc.set_threshold(CLI_THRESHOLD)
-    atexit.register(gc.freeze)
-
-
-@contextmanager
-def collector_paused() -> Iterator[None]:
-    """Exempt the objects created in this context, nearly all of them data, from collection.
-
-    Does nothing unless :func:`tune_collector` has been called.
-    """
-    if gc.get_threshold()[1] != NEVER:
-        yield
+def _freeze_after_long_pass(phase: str, info: dict[str, int]) -> None:
+    global _pass_began_ns
+    if info["generation"] != OLDEST_GENERATION:
         return
-    gc.disable()
-    try:
-        yield
-    finally:
+    if phase == "start":
+        _pass_began_ns = time.thread_time_ns()
+    elif time.thread_time_ns() - _pass_began_ns > MAX_PASS_NS:
         gc.freeze()
-        gc.enable()
+
+
+def postpone_collection() -> None:
+    """Postpone the first collection of a command-line tool, and skip the one at its exit.
+
+    Imports create many objects and hardly any garbage, so collections would take a third of a short
+    command's processor time. A tool that keeps running, such as the console, gets Python's usual
+    thresholds back after the first collection.
+    """
+    thresholds = gc.get_threshold()
+
+    def restore(phase: str, info: dict[str, int]) -> None:
+        if phase == "stop":
+            gc.set_threshold(*thresholds)
+            gc.callbacks.remove(restore)
+
+    gc.set_threshold(CLI_THRESHOLD)
+    gc.callbacks.append(restore)
+    atexit.register(gc.freeze)

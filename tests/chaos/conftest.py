@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 import pytest
 
 from sentrio.testing import ServerProcess
+from tests.chaos.loopback import Host
 from tests.conftest import StartServer
 
 StartKind = Callable[..., ServerProcess]
@@ -23,3 +24,12 @@ def start(start_node: StartServer, start_oracle: StartServer) -> StartKind:
         *("--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"),
         *("--repl-ping-replica-period", "1", *directives),
     )
+
+
+@pytest.fixture
+def hosts() -> Iterator[list[Host]]:
+    """Provide a list of processes, whose logs remain until a failure has been reported."""
+    found: list[Host] = []
+    yield found
+    for host in found:
+        host.stop()

@@ -7,7 +7,7 @@ and can hold back what passes between two hosts.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Self
 
 import psutil
@@ -121,3 +121,21 @@ class Loopback:
         """Kill all processes. Their folders remain until :meth:`Server.stop`."""
         for process in self.processes:
             process.crash(power=False)
+
+
+def run_on_loopback(hosts: list[Host], work: Callable[[Loopback], Awaitable[None]]) -> None:
+    """Call ``work`` with a new platform, and check the logs of its processes."""
+
+    async def main() -> None:
+        with Proxy() as proxy:
+            platform = Loopback(proxy)
+            try:
+                await work(platform)
+            finally:
+                platform.close()
+                hosts.extend(platform.processes)
+
+    trio.run(main)
+    for host in hosts:
+        _, found, rest = host.log.partition("Unexpected error")
+        assert not found, f"{host.name}: {found}{rest[:3000]}"

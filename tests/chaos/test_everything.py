@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import random
 import sys
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import pytest
-import trio
 
-from sentrio.testing import Proxy, scale_timeout
-from tests.chaos.loopback import Host, Loopback
+from sentrio.testing import scale_timeout
+from tests.chaos.loopback import Host, Loopback, run_on_loopback
 from tests.suites import long
 from tests.workload import faults, sync_faults
 from tests.workload.deployment import Cluster, Deployment, Monitored
@@ -38,15 +37,6 @@ SHOP_PLAN: Final = (["kill", "kill routers", "move whole"],)
 MONITORED_PLAN: Final = (["restart shortened", "configure", "limit memory"],)
 
 
-@pytest.fixture
-def hosts() -> Iterator[list[Host]]:
-    """Provide a list of processes, whose logs remain until a failure has been reported."""
-    found: list[Host] = []
-    yield found
-    for host in found:
-        host.stop()
-
-
 def run(hosts: list[Host], make: Callable[[Loopback], Deployment], plan: Plan | None) -> None:
     """Run the rounds of ``plan``; if it is empty, random ones; if None, one for each fault."""
 
@@ -62,24 +52,6 @@ def run(hosts: list[Host], make: Callable[[Loopback], Deployment], plan: Plan | 
         await workload.run(each if plan is None else plan)
 
     run_on_loopback(hosts, work)
-
-
-def run_on_loopback(hosts: list[Host], work: Callable[[Loopback], Awaitable[None]]) -> None:
-    """Call ``work`` with a new platform, and check the logs of its processes."""
-
-    async def main() -> None:
-        with Proxy() as proxy:
-            platform = Loopback(proxy)
-            try:
-                await work(platform)
-            finally:
-                platform.close()
-                hosts.extend(platform.processes)
-
-    trio.run(main)
-    for host in hosts:
-        _, found, rest = host.log.partition("Unexpected error")
-        assert not found, f"{host.name}: {found}{rest[:3000]}"
 
 
 @pytest.mark.parametrize(

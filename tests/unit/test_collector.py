@@ -1,87 +1,64 @@
-"""Python's cyclic garbage collector: it skips the data, and clients leave no cycles."""
+"""Python's cyclic garbage collector: it finds old cycles, and it skips the data."""
 
 from __future__ import annotations
 
 import gc
+import weakref
 from collections.abc import Iterator
 
 import pytest
 
 from sentrio.node.engine.session import Session
-from sentrio.node.system.collector import (
-    CLI_THRESHOLD,
-    YOUNG_THRESHOLD,
-    collector_paused,
-    relax_collector,
-    tune_collector,
-)
+from sentrio.node.system import collector as tuning
+from sentrio.node.system.collector import CLI_THRESHOLD, postpone_collection, tune_collector
 from tests.inprocess import LocalServer
+
+
+class Cycle:
+    """An object that only the cyclic collector can free."""
+
+    def __init__(self) -> None:
+        self.itself = self
 
 
 @pytest.fixture
 def collector() -> Iterator[None]:
     """Restore the collector's settings after the test."""
-    thresholds = gc.get_threshold()
+    thresholds, callbacks = gc.get_threshold(), gc.callbacks[:]
     yield
     gc.set_threshold(*thresholds)
+    gc.callbacks[:] = callbacks
     gc.enable()
 
 
 @pytest.mark.usefixtures("collector")
-def test_commands_search_for_no_garbage_while_they_import_modules() -> None:
-    relax_collector()
+def test_a_tool_postpones_only_its_first_collection() -> None:
+    usual = gc.get_threshold()
     gc.collect()
-    before = gc.get_stats()[0]["collections"]
+    postpone_collection()
+    before = gc.get_stats()
     kept = [[n] for n in range(CLI_THRESHOLD // 2)]
-    assert gc.get_stats()[0]["collections"] == before
-    assert len(kept) == CLI_THRESHOLD // 2
+    assert gc.get_stats() == before
+    kept += [[n] for n in range(CLI_THRESHOLD)]
+    assert gc.get_threshold() == usual
 
 
 @pytest.mark.usefixtures("collector")
-def test_the_collector_only_looks_at_new_objects() -> None:
-    gc.unfreeze()  # what tests/suites.py has frozen
+def test_cycles_that_have_survived_collections_are_freed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tuning, "MAX_PASS_NS", 10**12)
     tune_collector()
-    assert gc.get_freeze_count() > 0
-    seen: list[int] = []
-
-    def look(phase: str, info: dict[str, int]) -> None:
-        if phase == "start":
-            seen.append(info["generation"])
-
-    gc.callbacks.append(look)
-    try:
-        kept = [[n] for n in range(100 * YOUNG_THRESHOLD)]
-    finally:
-        gc.callbacks.remove(look)
-    assert len(kept) == 100 * YOUNG_THRESHOLD
-    assert len(seen) >= 90
-    assert set(seen) == {0}
+    alive: weakref.WeakSet[Cycle] = weakref.WeakSet()
+    for _ in range(100):
+        batch = [Cycle() for _ in range(1000)]
+        alive.update(batch)
+    assert len(alive) < 20_000
 
 
 @pytest.mark.usefixtures("collector")
-def test_what_is_loaded_is_not_looked_at_at_all() -> None:
+def test_a_pass_does_not_traverse_a_large_dataset() -> None:
     tune_collector()
-    gc.collect()
-    frozen = gc.get_freeze_count()
-    seen: list[int] = []
-
-    def look(phase: str, info: dict[str, int]) -> None:
-        seen.append(info["generation"])
-
-    gc.callbacks.append(look)
-    try:
-        with collector_paused():
-            kept = [[n] for n in range(10 * YOUNG_THRESHOLD)]
-        assert not seen
-    finally:
-        gc.callbacks.remove(look)
-    assert gc.isenabled()
-    assert gc.get_freeze_count() >= frozen + len(kept)
-
-
-def test_a_collector_that_is_not_tuned_is_left_alone() -> None:
-    with collector_paused():
-        assert gc.isenabled()
+    data = [[n] for n in range(1_000_000)]
+    assert len(gc.get_objects()) < len(data) / 2  # the objects that are not frozen
 
 
 def sessions() -> int:

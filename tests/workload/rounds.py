@@ -107,12 +107,15 @@ class Workload:
         async with trio.open_nursery() as nursery:
             for client in clients:
                 nursery.start_soon(work, client)
-            await round.run(self.faults)
+            await self._cause_faults(round)
             await round.wait(LOADED_RECOVERY / 3, LOADED_RECOVERY)
             rest.set()
         await self._review(round)
         await self._check()
         await round.client.restart_scan()
+
+    async def _cause_faults(self, round: Round) -> None:
+        await round.run(self.faults)
 
     # Checks.
 

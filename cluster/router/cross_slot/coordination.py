@@ -302,6 +302,10 @@ class Job:
         else:
             self._on_end(self._reply)
         attempt, tracker = self.attempt, self._client.tracker
+        # The attempt and the receivers refer back to the job, and the cycles would keep it alive.
+        self.attempt = None
+        for request in self._writes:
+            request.receiver = None
         if tracker is not None and attempt is not None and attempt.read_keys:
             tracker.invalidate_keys(attempt.read_keys)  # no node tracks what a transaction reads
 

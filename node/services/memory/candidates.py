@@ -27,7 +27,7 @@ MAX_SAMPLE_AGE_MS: Final = 100  # After that, keys that have arrived since may b
 MAX_SAMPLES: Final = 1000
 
 
-@mypyc_attr(acyclic=True, free_list_len=1)
+@mypyc_attr(free_list_len=1)
 class Candidate:
     """A key that may be evicted. ``time`` is its deadline under volatile-ttl, or else its clock."""
 
