@@ -25,6 +25,7 @@ from sentrio.cluster.machine.completions import (
     read_serial,
 )
 from sentrio.cluster.machine.shard_slots import Succession
+from sentrio.node.acl.selector import COMPLETIONS as COMMAND_NAME
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.recording import NOT_KEPT, RecordedStream
@@ -34,6 +35,7 @@ from sentrio.node.keyspace.logged_state import encode_entry
 
 if TYPE_CHECKING:
     from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.node.acl.user import Denial
     from sentrio.node.protocol.resp import Reply
 
 COMPLETIONS: Final = b"sentrio-completions"
@@ -65,6 +67,7 @@ class CompletionLog(Component):
         self._key = sha256(repr(self.engine.keyspace.random.getstate()).encode()).digest()
         self.engine.keyspace.logged_states[COMPLETIONS] = self
         self.engine.recorder.make_entry = self._make_entry
+        self.engine.users.on_denial.append(self._note_denial)
         sync.on_take_over.append(self._begin)
         sync.on_event.append(self._check_role)
 
@@ -144,24 +147,41 @@ class CompletionLog(Component):
         """Make a connection a stream, and reply with its ID. Its first reply is the one after this.
 
         Without synchronous replication, the ID is empty. A node that is not the recorded master
-        replies null, and refuses all requests for data on that connection.
+        replies null, and refuses all requests for data on that connection. A user who cannot write
+        needs no records, and gets an empty ID too: otherwise that user could fill the table and the
+        log.
         """
         name = stream_id = b""
-        if self._is_serving and self.table.epoch:
+        is_recording = self._is_serving and self.table.epoch != b""
+        if is_recording and session.user.may_write:
             self._serial += 1
             name = b"%d-%b" % (self._serial, self._make_secret())
             shard = self._cluster.shard_log.shard_id().encode()
             stream_id = b":".join((shard, self.table.epoch, name))
             self._unlogged.append(encode_open(name))
             self._log_waiting()
-        stream = self._streams[session] = RecordedStream(session, name)
-        stream.is_ended = self._sync.is_enabled and not name
+        stream = RecordedStream(session, name)
+        stream.is_ended = self._sync.is_enabled and not is_recording
+        stream.is_read_only = is_recording and not name
         self.engine.reply(session, None if stream.is_ended else stream_id)
         if name:
             self._by_name[name] = stream
-        if name or stream.is_ended:
+        self._add(stream)
+
+    def _add(self, stream: RecordedStream) -> None:
+        session = stream.session
+        self._streams[session] = stream
+        if stream.name or stream.is_ended or stream.is_read_only:
             session.stream = stream
             session.set_gate(GATE_STREAM, True)
+
+    def _note_denial(self, session: Session, denial: Denial, context: bytes) -> None:
+        """Keep a router from writing without records if its user gains rights after OPEN."""
+        is_router = denial.subject == COMMAND_NAME and session.is_proxy
+        if is_router and not session.user.may_write and not self.is_open(session):
+            stream = RecordedStream(session, b"")
+            stream.is_read_only = True
+            self._add(stream)
 
     def is_open(self, session: Session) -> bool:
         """Return whether a connection has been made a stream."""
@@ -258,7 +278,7 @@ class CompletionLog(Component):
         if not self._sync.is_enabled:
             return []
         table = self.table
-        unacknowledged = sum(stream.size for stream in self._by_name.values())
+        unacknowledged = sum(stream.memory for stream in self._by_name.values())
         return [
             ("sync_completion_streams", len(table.open) + len(table.closed)),
             ("sync_completion_bytes", table.size + unacknowledged),

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.cluster.machine.slots import pattern_slot
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.proxies import adapt_cluster_error
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import Reply, ReplyError
@@ -44,7 +45,7 @@ def restrict_commands(engine: Engine) -> None:
 
 def _refuse(text: bytes) -> Handler:
     def refuse(ctx: Session, argv: list[bytes]) -> Reply:
-        raise ReplyError(text)
+        raise ReplyError(adapt_cluster_error(ctx, text))
 
     return refuse
 
@@ -54,7 +55,10 @@ def _check_first(command: Command, check: Check) -> None:
     handler = command.handler
 
     def checked(ctx: Session, argv: list[bytes]) -> Reply:
-        check(argv)
+        try:
+            check(argv)
+        except ReplyError as error:
+            raise ReplyError(adapt_cluster_error(ctx, error.text)) from None
         return handler(ctx, argv)
 
     command.handler = checked

@@ -20,6 +20,7 @@ that node. :mod:`.router` is the component that wires these together. The other 
 - :mod:`.discovery` and :mod:`.probe`: fetch the slot map, and verify the identity of nodes.
 - :mod:`.watchdog`: detects unresponsive nodes.
 - :mod:`.auth_gate`: requires authentication whenever the nodes do.
+- :mod:`.rights`: enforces the ACL for requests that no node gets as they are.
 - :mod:`.directives`: rejects directives that have no effect on a router.
 - :mod:`.encoded`: reads and writes encoded replies without fully decoding them.
 """

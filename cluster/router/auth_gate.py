@@ -77,6 +77,6 @@ class AuthGate:
         """Mark a client as authenticated after a node has accepted its credentials."""
         user = self._default
         if name not in (b"", DEFAULT):
-            user = User(name)  # for CLIENT LIST and KILL; the nodes check its rights
+            user = User(name)  # for CLIENT LIST and KILL; its rights are checked elsewhere
             user.allow_everything()
         self._connections.log_in(session, user)

@@ -28,6 +28,7 @@ from sentrio.cluster.router.upstream import NOT_EXECUTED, Callback, Identity, Po
 from sentrio.node.engine.arguments import timeout_ms
 from sentrio.node.engine.command import BLOCKING, READONLY, WRITE, Command
 from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import (
@@ -38,6 +39,7 @@ from sentrio.node.protocol.resp import (
     Reply,
     ReplyError,
     encode,
+    encode_error,
 )
 from sentrio.node.protocol.slots import key_slot
 
@@ -73,10 +75,7 @@ GROUP_POLL_INTERVAL_SECONDS: Final = 1.0
 KEY_POLL_INTERVAL_SECONDS: Final = 0.1  # used if key tracking is unavailable
 # WAIT fails if a master that acknowledged a write of the client within this time is lost.
 RECENT_WRITE_NS: Final = 60_000_000_000
-UNCONFIRMED: Final = (
-    b"-UNCONFIRMED The connection to a master was lost, or the master was replaced, after it had "
-    b"acknowledged writes of this client. Whether replicas have them is unknown.\r\n"
-)
+UNCONFIRMED: Final = encode_error(refusals.WAIT_LOST_MASTER)
 IS_REPLICA: Final = b"cannot be used with replica instances"  # in the errors of WAIT and WAITAOF
 
 

@@ -98,7 +98,8 @@ class Broadcasting:
     """Routes the requests that concern all masters or all nodes.
 
     ``reply_filters`` take a broadcast's arguments and merged reply, and return the client's reply.
-    ``observers`` get the client, too, once its reply is queued. ``start`` begins a task.
+    ``observers`` get the client, too, once its reply is queued. ``own_parts`` return what the
+    router itself adds to the nodes' replies. ``start`` begins a task.
     """
 
     def __init__(
@@ -108,6 +109,7 @@ class Broadcasting:
         start: Callable[[Callable[[], Awaitable[None]]], None],
     ) -> None:
         self.observers: dict[bytes, Callable[[Client, list[bytes], bytes], None]] = {}
+        self.own_parts: dict[bytes, Callable[[Client, list[bytes]], bytes]] = {}
         self._peers = peers
         self._start = start
         self.reply_filters: dict[bytes, Callable[[list[bytes], bytes], bytes]] = {}
@@ -152,6 +154,8 @@ class Broadcasting:
         if not parts:
             self._guard.forward(client, command, argv, NO_SLOT)
             return
+        if command.name in self.own_parts:
+            merge = partial(_add_part, merge, partial(self.own_parts[command.name], client, argv))
         dispatcher = self._dispatcher
         pool = client.pool
         if is_urgent:
@@ -271,6 +275,10 @@ class Broadcasting:
         if command.name == b"debug" and argv[1].lower() == b"digest":
             return reports.merge_digests
         return SPECIAL_MERGES.get(command.name) or find_merge(command, concatenate)
+
+
+def _add_part(merge: Merge, make_part: Callable[[], bytes], parts: list[bytes]) -> bytes:
+    return merge([*parts, make_part()])
 
 
 def _concerns_all_nodes(command: Command, argv: list[bytes]) -> bool:

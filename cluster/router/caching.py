@@ -11,12 +11,14 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from sentrio.cluster.router.encoded import read_pairs, read_text
 from sentrio.cluster.router.guard import NO_SLOT, Client, ClientTracker, RouterGuard
 from sentrio.cluster.router.logins import AUTH_ERRORS
 from sentrio.cluster.router.merging import ReplyCollector, take_first
 from sentrio.cluster.router.upstream import Callback, Identity, Pool, UpstreamNode
 from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, OK, Encoded, Error, Reply, encode
@@ -32,9 +34,8 @@ if TYPE_CHECKING:
 INVALIDATE_ALL: Final = b">2\r\n$10\r\ninvalidate\r\n_\r\n"
 INVALIDATE_PREFIX: Final = INVALIDATE_ALL[:-3]
 CHANNEL: Final = b"__redis__:invalidate"
-NEEDS_RESP3: Final = Error(
-    b"ERR Client tracking can be enabled only in RESP3 mode or when REDIRECT is used"
-)
+PROBE: Final = [b"HELLO"]  # needs no permission, and its reply has the ID of the connection
+NEEDS_RESP3: Final = Error(refusals.TRACKING_NEEDS_RESP3)
 
 
 class Caching:
@@ -80,11 +81,11 @@ class Caching:
         slots = [slot for slot, _ in self._dispatcher.masters()] if b"BCAST" in options else []
         begin = partial(self._begin, client, wait, previous)
         if not slots:
-            self._guard.ask(own_pool, [b"PING"], client.home_slot, begin, True)
+            self._guard.ask(own_pool, PROBE, client.home_slot, begin, True)
             return NO_REPLY
         collector = ReplyCollector(client, len(slots), take_first, begin)
         for number, slot in enumerate(slots):
-            request = self._dispatcher.make([b"PING"], slot, True)
+            request = self._dispatcher.make(PROBE, slot, True)
             request.is_optional = True
             request.receiver = Callback(partial(collector.take, number))
             self._dispatcher.send(own_pool, request)
@@ -200,7 +201,7 @@ class _UpstreamTracker(ClientTracker):
         if own_pool is not None and self._is_broadcast:
             for slot, master in self._dispatcher.masters():
                 if master not in own_pool.upstreams:
-                    self._guard.ask(own_pool, [b"PING"], slot, self._resume)
+                    self._guard.ask(own_pool, PROBE, slot, self._resume)
 
     def _resume(self, wire: bytes) -> None:
         if wire.startswith(b"-CLUSTERDOWN"):
@@ -221,17 +222,17 @@ class _UpstreamTracker(ClientTracker):
             replies.append(wire)
             answered.set()
 
-        request = self._dispatcher.make([b"CLIENT", b"ID"], 0, True)
+        request = self._dispatcher.make(PROBE, 0, True)
         request.pinned = True
         request.receiver = Callback(take)
         redirect_pool.open(target).post(request)
         self._dispatcher.flush()
         await answered.wait()
         if replies[0].startswith(AUTH_ERRORS):
-            return request.argv  # the node refuses it again, and the client gets that error
+            return self.argv  # the node refuses the login again, and the client gets that error
         if replies[0][0] == ERROR:
             raise OSError(replies[0])
-        return [*self.argv, b"REDIRECT", replies[0][1:-2]]
+        return [*self.argv, b"REDIRECT", read_text(read_pairs(replies[0])[b"id"])]
 
     def _invalidate(self, wire: bytes) -> None:
         """Pass an invalidation on, in the form that the target can receive."""

@@ -21,6 +21,7 @@ from sentrio.cluster.router.peers import CLIENT_BITS, Peers, find_id_base
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.proxies import is_internal, is_internal_name
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.number import MAX_INTEGER
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError, Verbatim
@@ -29,7 +30,6 @@ from sentrio.node.services.clients.filters import ClientFilter
 
 if TYPE_CHECKING:
     from sentrio.cluster.router.guard import Client, RouterGuard
-    from sentrio.cluster.router.logins import Logins
     from sentrio.cluster.router.upstream import ServerInstance, UpstreamNode
     from sentrio.node.client.address import Address
     from sentrio.node.client.codec import Reply as PlainReply
@@ -41,13 +41,9 @@ if TYPE_CHECKING:
 
     # Does a command's work. Raises ReplyError, or the ErrorReply of another server.
     Operation = Callable[[Client, Command, list[bytes]], Awaitable[Reply]]
-    NodeStep = Callable[[AsyncConnection, ServerInstance], Awaitable[PlainReply]]
+    NodeStep = Callable[[AsyncConnection, UpstreamNode, ServerInstance], Awaitable[PlainReply]]
 
 NO_NODE: Final = b"CLUSTERDOWN No node answers, and only a node can check the user's rights"
-PAUSE_ALL_AT_NODE: Final = (
-    b"ERR CLIENT PAUSE ALL at a router-port would pause the node for its sentinels, too. Use "
-    b"CLIENT PAUSE with WRITE, or `sentrio router`."
-)
 
 
 class RouterClients(Clients):
@@ -87,33 +83,25 @@ class ClusterClients:
     def __init__(
         self,
         guard: RouterGuard,
-        logins: Logins,
         peers: Peers,
         start: Callable[[Callable[[], Awaitable[None]]], None],
     ) -> None:
         self._guard = guard
         self._engine = guard.dispatcher.engine
-        self._logins = logins
         self._peers = peers
         self._start = start
         for name, operation in (
             (b"client|list", self._list),
             (b"client|kill", self._kill),
             (b"client|unblock", self._unblock),
+            (b"client|pause", self._pause),
+            (b"client|unpause", self._pause),
         ):
-            guard.handlers[name] = partial(self._check_and_begin, operation)
-        for name in (b"client|pause", b"client|unpause"):
-            guard.handlers[name] = partial(self._begin, self._pause)
+            guard.handlers[name] = partial(self._begin, operation)
 
     @property
     def _is_node(self) -> bool:
         return self._engine.cluster is not None
-
-    def _check_and_begin(
-        self, operation: Operation, client: Client, command: Command, argv: list[bytes]
-    ) -> Reply:
-        refusal = self._logins.check_permission(client, command, argv)
-        return self._begin(operation, client, command, argv) if refusal is None else refusal
 
     def _begin(
         self, operation: Operation, client: Client, command: Command, argv: list[bytes]
@@ -150,7 +138,9 @@ class ClusterClients:
         texts = [line for line in own.text.splitlines(True) if is_application(parse_line(line))]
         ids = IdFilter(argv)
 
-        async def list_node(connection: AsyncConnection, process: ServerInstance) -> bytes:
+        async def list_node(
+            connection: AsyncConnection, _: UpstreamNode, process: ServerInstance
+        ) -> bytes:
             text = await connection.call("CLIENT", "LIST", *ids.others)
             found = _select_lines(text, process, ids).values()
             return b"".join(b"id=%d %b\n" % (id_, line.partition(b" ")[2]) for id_, line in found)
@@ -170,8 +160,10 @@ class ClusterClients:
             return 0
         ids = IdFilter(argv)
 
-        async def kill_at_node(connection: AsyncConnection, process: ServerInstance) -> int:
-            found = _select_lines(await connection.call("CLIENT", "LIST"), process, ids)
+        async def kill_at_node(
+            connection: AsyncConnection, node: UpstreamNode, process: ServerInstance
+        ) -> int:
+            found = _select_lines(await self._peers.list_clients(node), process, ids)
             numbers = list(found) or [MAX_INTEGER]  # the node still checks the options
             groups = [numbers] if process.is_sentrio else [[number] for number in numbers]
             requests: list[list[Word]] = [
@@ -197,7 +189,9 @@ class ClusterClients:
         reply = command.handler(client.session, argv)
         wanted = int(argv[2])
 
-        async def unblock_at_node(connection: AsyncConnection, process: ServerInstance) -> int:
+        async def unblock_at_node(
+            connection: AsyncConnection, _: UpstreamNode, process: ServerInstance
+        ) -> int:
             number = wanted - find_id_base(process.run_id)
             if number >> CLIENT_BITS:
                 return 0
@@ -218,12 +212,12 @@ class ClusterClients:
         request = argv
         if command.name == b"client|pause" and [w.upper() for w in argv[3:]] in ([], [b"ALL"]):
             if self._is_node:
-                raise ReplyError(PAUSE_ALL_AT_NODE)
+                raise ReplyError(refusals.PAUSE_ALL_AT_NODE)
             request = [*argv[:3], b"WRITE"]
         masters = {target for _, target in self._guard.dispatcher.masters()}
         nodes = [node for node in self._peers.list_nodes() if node in masters or len(argv) == 2]
         # The nodes come first, because they check the client's rights and the arguments.
-        replies = await self._ask_nodes(client, nodes, lambda link, _: link.call(*request))
+        replies = await self._ask_nodes(client, nodes, lambda link, *_: link.call(*request))
         if not replies and not self._is_node:
             raise ReplyError(NO_NODE)
         if not client.session.is_proxy:
@@ -263,7 +257,7 @@ class ClusterClients:
 
         async def ask(node: UpstreamNode, process: ServerInstance) -> PlainReply:
             with closing(await self._peers.connect_to_node(client, node, process)) as connection:
-                return await step(connection, process)
+                return await step(connection, node, process)
 
         found = await self._peers.identify(nodes)
         return await self._gather(

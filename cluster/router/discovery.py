@@ -19,6 +19,8 @@ from sentrio.node.client.codec import Reply
 from sentrio.node.client.errors import Unreachable
 from sentrio.node.client.login import Credentials
 from sentrio.node.client.topology import NodeLine, View, parse_slot_map
+from sentrio.node.protocol import refusals
+from sentrio.node.protocol.resp import encode_error
 from sentrio.node.protocol.slots import SLOTS
 
 if TYPE_CHECKING:
@@ -43,10 +45,7 @@ LOGIN_REMEDY: Final = (
     "Restart the router with the nodes' password as requirepass, or with a user that has all "
     "rights as masteruser and masterauth."
 )
-NO_ACCESS: Final = (
-    b"-ERR The nodes do not accept the router's own login, see its log. Give it their password "
-    b"with requirepass, or a user with masteruser and masterauth.\r\n"
-)
+NO_ACCESS: Final = encode_error(refusals.ROUTER_LOGIN_DENIED)
 
 
 class Discovery:

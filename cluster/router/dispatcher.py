@@ -45,6 +45,7 @@ from sentrio.cluster.router.upstream import (
     UpstreamNode,
 )
 from sentrio.node.engine.proxies import CROWDED, STOPPED
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import encode_error
 from sentrio.node.protocol.slots import SLOTS
 from sentrio.node.server.barriers import BARRIER_ROUTER
@@ -66,36 +67,21 @@ MAX_TOPOLOGY_AGE_NS: Final = 100_000_000
 
 UNBOUND: Final = b"-CLUSTERDOWN Hash slot not served\r\n"
 SKIPPED: Final = b"-CLUSTERDOWN The master has failed\r\n"
-UNCERTAIN: Final = (
-    b"-UNCONFIRMED Connection to the node was lost before its reply. The command may have been "
-    b"executed, so it was not sent again. Read the data before you repeat it.\r\n"
-)
-OVERTAKEN: Final = (
-    b"-ERR The node refused the command for a moment, and executed a later one for the same key. "
-    b"To keep their order, it was not sent again.\r\n"
-)
+UNCERTAIN: Final = encode_error(refusals.CONNECTION_LOST)
+OVERTAKEN: Final = encode_error(refusals.OVERTAKEN)
 DROPPED: Final = (
     b"-CLUSTERDOWN The command was not executed, because the client closed the connection while "
     b"a shard had no master\r\n"
 )
-RUNAWAY: Final = (
-    b"-ERR The script ran for longer than busy-reply-threshold, and its master was replaced. Its "
-    b"changes were discarded, and it was not sent again. Shorten it, or raise that threshold.\r\n"
-)
+RUNAWAY: Final = encode_error(refusals.RUNAWAY_SCRIPT)
 CONNECTION_STOPPED: Final = encode_error(STOPPED.text)
 NO_CHILD: Final = encode_error(CROWDED.text)
-TOO_MANY_SLOW_READS: Final = (
-    b"-ERR Other slow reads have kept the node busy for router-timeout. Send fewer at a time, or "
-    b"raise slow-read-max-children.\r\n"
-)
+TOO_MANY_SLOW_READS: Final = encode_error(refusals.TOO_MANY_SLOW_READS)
 # The errors that mean that a shard has no master that serves it.
 OUTAGES: Final = (b"-CLUSTERDOWN ", b"-LOADING ", b"-MASTERDOWN ")
 # A request that a node does not accept at all would break the connection again and again.
 MAX_CONNECTION_LOSSES: Final = 3
-CONNECTION_KEEPS_CLOSING: Final = (
-    b"-ERR The node has closed the connection several times instead of replying. The request or "
-    b"its reply may exceed a limit of the node: see its log.\r\n"
-)
+CONNECTION_KEEPS_CLOSING: Final = encode_error(refusals.CONNECTION_KEEPS_CLOSING)
 ASKING: Final = [b"ASKING"]
 
 REDIRECTION: Final = re.compile(rb"-(MOVED|ASK) (\d{1,5}) (\S*):(\d{1,5})\r\n")

@@ -33,8 +33,9 @@ from sentrio.node.engine.command import (
     READONLY,
     Command,
 )
-from sentrio.node.engine.proxies import RESERVED_NAME, ROUTER_NAME
+from sentrio.node.engine.proxies import ROUTER_NAME
 from sentrio.node.engine.session import GATE_MULTI, GATE_NO_TOUCH, GATE_SUBSCRIBED, Session
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import NO_REPLY, QUEUED, Error, Reply
 from sentrio.node.protocol.slots import SLOTS, key_slot
 from sentrio.node.server.connection import Connection
@@ -129,7 +130,9 @@ class Client(Sender):
     - ``tracker``: None unless it has sent CLIENT TRACKING ON.
     - ``caching_request``: a CLIENT CACHING to send along with the next request, or empty.
     - ``caching_target``: that next request; empty until it arrives.
-    - ``permitted_request``: the local request that a node has just authorized.
+    - ``is_new_login``: its user's rules have not been read since it logged in (:mod:`.rights`).
+    - ``checked_request``: the request for which those rules have just been read.
+    - ``rules_error``: the error for that request if they could not be read, or empty.
     - ``is_fenced``: its next request waits for all replies (:meth:`RouterGuard.fence`).
     - ``refreshed_for``: the request for which the topology was last refreshed.
     - ``looked_up``: the EVALSHA for which a node was last asked for the script's text.
@@ -157,7 +160,9 @@ class Client(Sender):
         "tracker",
         "caching_request",
         "caching_target",
-        "permitted_request",
+        "is_new_login",
+        "checked_request",
+        "rules_error",
         "is_fenced",
         "refreshed_for",
         "looked_up",
@@ -186,7 +191,9 @@ class Client(Sender):
         self.tracker: ClientTracker | None = None
         self.caching_request: list[bytes] = []
         self.caching_target: list[bytes] = []
-        self.permitted_request: list[bytes] = []
+        self.is_new_login = False
+        self.checked_request: list[bytes] = []
+        self.rules_error = b""
         self.is_fenced = False
         self.refreshed_for: list[bytes] = []
         self.looked_up: list[bytes] = []
@@ -302,6 +309,14 @@ class RouterGuard:
     def _route(self, client: Client, kind: int, command: Command, argv: list[bytes]) -> Reply:
         session = client.session
         gate = session.gate
+        if (
+            gate & GATE_MULTI
+            or kind in (LOCAL_KIND, HANDLER_KIND)
+            or (kind != FIRST and self.find_slot(command, argv) == MULTI_SLOT)
+        ):
+            denial = self._check_rights(client, command, argv)
+            if denial is not None:
+                return denial
         if gate & GATE_MULTI and command.name not in NEVER_QUEUED:
             return QUEUED  # by the engine, even if this node is a replica or out of memory
         if gate & GATE_SUBSCRIBED and session.protocol == 2:
@@ -317,7 +332,7 @@ class RouterGuard:
         if not client.pool_is_current:
             is_peer = session.is_proxy and session.info.name == ROUTER_NAME
             if is_peer and command.name not in PEER_COMMANDS:
-                return Error(RESERVED_NAME)
+                return Error(refusals.RESERVED_NAME)
             refusal = (
                 None
                 if client.is_admitted
@@ -336,7 +351,7 @@ class RouterGuard:
             client.pool = pool
             client.pool_is_current = client.is_admitted and not (client.caching_request or is_peer)
         if kind == LOCAL_KIND:
-            return self._parts.logins.check_permission(client, command, argv)
+            return None
         if self._must_follow(client, command, argv):
             return self.wait_for_replies(client, command, argv)
         if not client.count:
@@ -356,6 +371,14 @@ class RouterGuard:
         if slot == NO_SLOT and command.flags & MODULE:
             return self._parts.waiting.forward_alone(client, command, argv)
         return self.route_to_slot(client, command, argv, slot)
+
+    def _check_rights(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
+        """Check a request that no node may get as it is. Return None if it is allowed."""
+        rights = self._parts.rights
+        denial = None if rights is None else rights.check(client, command, argv)
+        if type(denial) is Error and command.name == b"exec":
+            self._parts.transactions.end_watches(client)  # the engine discards the transaction
+        return denial
 
     def _must_follow(self, client: Client, command: Command, argv: list[bytes]) -> bool:
         """Return whether a request must wait for earlier ones, whatever their keys."""
@@ -543,6 +566,7 @@ class RouterGuard:
                 _DeferredRequest(client, self.block(client, command, argv)).resume
             )
             return False
+        client.refreshed_for = []
         client.fence()
         return True
 
@@ -607,7 +631,4 @@ def _is_broadcast(command: Command) -> bool:
 
 
 def _refuse_unshareable(client: Client, command: Command, argv: list[bytes]) -> Reply:
-    return Error(
-        b"ERR '%b' concerns one node, and a router does not pass it on. Send it to the node's own "
-        b"port." % command.name
-    )
+    return Error(refusals.CONCERNS_ONE_NODE % command.name)

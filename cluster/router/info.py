@@ -41,7 +41,10 @@ OWN_FIELDS: Final = frozenset(
 )
 # A router of its own executes commands such as PING, and has errors, which count like a master's.
 COUNTED_SECTIONS: Final = ("Commandstats", "Errorstats", "Latencystats")
-COUNTED_FIELDS: Final = ("total_commands_processed", "total_error_replies")
+COUNTED_FIELDS: Final = (
+    *("total_commands_processed", "total_error_replies"),
+    *("acl_access_denied_cmd", "acl_access_denied_key", "acl_access_denied_channel"),
+)
 # These are about one process or its place in the cluster.
 DROPPED_SECTIONS: Final = ("Threads", "Cluster Info", "Scripting Engines", *ADDED_SECTIONS)
 # Flags that hold if they do for any master, durations, and what every master has a copy of.

@@ -10,8 +10,9 @@ from sentrio.cluster.router.guard import NO_SLOT
 from sentrio.node.client.address import Address
 from sentrio.node.config.router import concerns_routing
 from sentrio.node.engine.component import find_component
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.number import parse_integer
-from sentrio.node.protocol.resp import NO_REPLY, Error, Reply, Verbatim
+from sentrio.node.protocol.resp import NO_REPLY, Encoded, Error, Reply, Verbatim, encode
 from sentrio.node.protocol.slots import SLOTS, key_slot
 from sentrio.node.services.diagnostics.info import Information
 
@@ -20,14 +21,9 @@ if TYPE_CHECKING:
     from sentrio.cluster.router.guard import Client, RouterGuard
     from sentrio.node.engine.command import Command
 
-NO_SWAP: Final = Error(
-    b"ERR SWAPDB cannot swap the databases of all shards at once. Let the clients SELECT the other "
-    b"database instead, or move keys with MOVE."
-)
-NOT_CONFIGURABLE: Final = Error(
-    b"ERR CONFIG SET reaches only the nodes, and the directives router-* are each router's own. "
-    b"Restart the router with them."
-)
+NO_SWAP: Final = Error(refusals.NO_SWAPDB)
+NOT_CONFIGURABLE: Final = Error(refusals.ROUTER_NOT_CONFIGURABLE)
+MASTER_ROLE: Final = Encoded(encode([b"master", 0, []], 2))  # that of a master without replicas
 # Subcommands of DEBUG whose first argument is a key, and those about all data.
 DEBUG_BY_KEY: Final = frozenset((b"object", b"sdslen", b"listpack", b"quicklist"))
 DEBUG_AT_MASTERS: Final = frozenset((b"digest", b"loadaof", b"reload", b"set-active-expire"))
@@ -36,6 +32,7 @@ DEBUG_AT_MASTERS: Final = frozenset((b"digest", b"loadaof", b"reload", b"set-act
 def add_keyless_handlers(guard: RouterGuard, broadcasting: Broadcasting) -> None:
     """Route or refuse these commands."""
     guard.handlers[b"swapdb"] = lambda client, command, argv: NO_SWAP
+    guard.handlers[b"role"] = lambda client, command, argv: MASTER_ROLE
     guard.handlers[b"debug"] = partial(_route_debug, guard, broadcasting)
     guard.handlers[b"info"] = partial(_route_info, guard, broadcasting)
     for name in (b"cluster|countkeysinslot", b"cluster|getkeysinslot", b"cluster|flushslot"):

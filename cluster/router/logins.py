@@ -1,7 +1,7 @@
 """Users, protocols and databases of clients: AUTH, HELLO, SELECT and RESET.
 
 The nodes decide who may do what. So the router sends a client's requests over connections that have
-authenticated as this client, and has no users of its own.
+authenticated as this client, and has no users of its own. :mod:`.rights` checks the other requests.
 """
 
 from __future__ import annotations
@@ -12,13 +12,14 @@ from typing import TYPE_CHECKING, Final
 from sentrio.cluster.router.broadcasting import URGENT
 from sentrio.cluster.router.discovery import NO_ACCESS
 from sentrio.cluster.router.guard import NO_SLOT, NO_TOUCH, Client, RouterGuard
-from sentrio.cluster.router.upstream import ABORTED, Callback, Identity, Pool, RequestGroup
+from sentrio.cluster.router.upstream import Identity, Pool
 from sentrio.node.acl.users import DEFAULT
 from sentrio.node.engine.command import ADMIN, NO_AUTH, Command
 from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.replies import ERROR
-from sentrio.node.protocol.resp import NO_REPLY, OK, Encoded, Error, Reply, encode, encode_error
+from sentrio.node.protocol.resp import NO_REPLY, OK, Encoded, Error, Reply, encode_error
 from sentrio.node.services.clients.connection import WRONG_PASSWORD
 
 if TYPE_CHECKING:
@@ -26,27 +27,14 @@ if TYPE_CHECKING:
     from sentrio.node.engine.blocking import Wait
     from sentrio.node.engine.session import Session
 
-DENIED: Final = b"-NOPERM"
-# Transient errors, which say nothing about the user's permissions.
-UNAVAILABLE: Final = (b"BUSY ", b"LOADING ", b"CLUSTERDOWN ", b"MASTERDOWN ", b"TRYAGAIN ")
 # Authentication and ACL errors, which a retry cannot fix.
-AUTH_ERRORS: Final = (DENIED, b"-NOAUTH", b"-WRONGPASS")
+AUTH_ERRORS: Final = (b"-NOPERM", b"-NOAUTH", b"-WRONGPASS")
 NO_LOGIN: Final = b"-NOAUTH Authentication required.\r\n"
-ONE_DATABASE: Final = (
-    b". The nodes have one database: start them with cluster-databases 16, which Redis lacks.\r\n"
-)
 CERTIFICATE_USER: Final = (
     b"NOAUTH This client is the user '%b' by its certificate, which a router cannot show to other "
     b"nodes. Send AUTH with the user's name and password, or use the nodes' own ports."
 )
-# An argument that no CLIENT subcommand accepts, used to test a permission without side effects.
-# ARGUMENT_ERRORS mean that the command is permitted. Any other error counts as a denial.
-INVALID_ARGUMENT: Final = b"?"
-ARGUMENT_ERRORS: Final = (
-    b"-ERR No such client",
-    b"-ERR syntax error",
-    b"-ERR value is not an integer",
-)
+MAX_CREDENTIAL_BYTES: Final = 16 * 1024  # a node accepts no longer argument before a login
 
 
 class Logins:
@@ -68,7 +56,6 @@ class Logins:
             b"hello": self.hello,
             b"select": self.select,
             b"reset": self.reset,
-            b"role": self.role,
             b"client|no-touch": self.no_touch,
         }
 
@@ -131,6 +118,8 @@ class Logins:
     ) -> Reply:
         session = client.session
         assert self._auth_gate is not None
+        if max(len(user), len(password)) > MAX_CREDENTIAL_BYTES:
+            return Error(WRONG_PASSWORD)
         login = self._auth_gate.translate(user, password)
         if login is None:
             self._dispatcher.refresh_soon()  # the nodes may have a new password
@@ -162,19 +151,16 @@ class Logins:
         if wire.startswith((b"-WRONGPASS", NO_ACCESS)):
             self._dispatcher.refresh_soon()  # the nodes may have a new password
         if wire[0] != ERROR and pool.identity.db >= count:
-            wire = encode_error(
-                b"ERR DB index is out of range: the router has %d databases. Start it with as many "
-                b"as the nodes have (--databases)." % count
-            )
-        elif wire.startswith(b"-ERR SELECT is not allowed"):
-            wire = wire[:-2] + ONE_DATABASE
+            wire = encode_error(refusals.ROUTER_LACKS_DATABASE % count)
+        elif wire[0] == ERROR and b" SELECT is not allowed" in wire:
+            wire = encode_error(refusals.NODES_LACK_DATABASES)
         if wire[0] != ERROR:
-            pool.permissions.add(b"ping")
             client.user = pool.identity.user
             client.password = pool.identity.password
             client.is_admitted = True
             if self._auth_gate is not None and (client.user or client.password):
                 self._auth_gate.admit(session, client.user)
+                client.is_new_login = wait.command.name != b"select"
             session.db = session.engine.keyspace.databases[pool.identity.db]
             client.pool_is_current = False
         if session.blocked is not wait:
@@ -228,7 +214,7 @@ class Logins:
                 request.pinned = True
                 upstream.post(request)
         client.pool_is_current = False
-        return self.check_permission(client, command, argv)
+        return None
 
     def reset(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Forget who the client is. The engine does the rest."""
@@ -239,63 +225,6 @@ class Logins:
         client.watched = {}
         client.watch_lost = False
         return None
-
-    # Commands that the router executes.
-
-    def check_permission(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
-        """Ask a node whether the client may call a command that the router executes itself.
-
-        Most such commands only require authentication. Administrative ones, like CLIENT KILL, need
-        the ACL permission. So does MULTI: if the node refused it, the queued commands would run one
-        by one. Returns None if the command is allowed, or NO_REPLY while the node is asked.
-        """
-        if self._is_node:
-            return None
-        if command.flags & NO_AUTH or client.permitted_request is argv:
-            return None
-        pool = self._dispatcher.find_pool(client.identity)  # on its own, EXEC would end a watch
-        permission = command.name if command.flags & ADMIN or command.name == b"multi" else b"ping"
-        if permission in pool.permissions:
-            return None
-        probe = [*argv[:2], INVALID_ARGUMENT] if command.flags & ADMIN else [b"PING"]
-        request = self._dispatcher.make(probe, client.home_slot, True, client)
-        request.any_node = True
-        if permission == b"multi":
-            request.group = RequestGroup([[b"MULTI"], [b"EXEC"]], False)
-        wait = self._guard.block(client, command, argv)
-        request.receiver = Callback(
-            partial(self._finish_permission_check, client, wait, pool, permission)
-        )
-        self._dispatcher.send(pool, request)
-        return NO_REPLY
-
-    def role(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
-        """Answer ROLE as a master without replicas does."""
-        refusal = self.check_permission(client, command, argv)
-        return Encoded(encode([b"master", 0, []], 2)) if refusal is None else refusal
-
-    def _finish_permission_check(
-        self, client: Client, wait: Wait, pool: Pool, permission: bytes, wire: bytes
-    ) -> None:
-        session = client.session
-        if session.blocked is not wait or session.retry is None:
-            return
-        if wait.command.flags & ADMIN:
-            is_allowed = wire.startswith(ARGUMENT_ERRORS)  # asked each time, since rights change
-        else:
-            is_allowed = wire[0] != ERROR or (permission == b"ping" and wire.startswith(DENIED))
-            if is_allowed:
-                pool.permissions.add(permission)
-            elif permission == b"multi":
-                # Allow MULTI after a transient error. Otherwise the commands pipelined behind it
-                # would run outside a transaction.
-                is_allowed = wire.removeprefix(ABORTED).lstrip(b"-").startswith(UNAVAILABLE)
-        if not is_allowed:
-            session.engine.blocking.end(wait, Encoded(wire))
-            return
-        client.permitted_request = wait.argv
-        session.engine.blocking.cancel(wait)
-        session.retry(wait.argv)
 
 
 def _note_login(session: Session, name: bytes, password: bytes) -> None:

@@ -21,17 +21,16 @@ from sentrio.cluster.router.upstream import (
     DISCARDED,
 )
 from sentrio.node.engine.command import Command
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR
+from sentrio.node.protocol.resp import encode_error
 
 # Merges the encoded replies of all parts, none of which is an error.
 Merge = Callable[[list[bytes]], bytes]
 # Requests, each with the slot whose owner executes it.
 Parts = list[tuple[int, list[bytes]]]
 
-UNKNOWN_PATTERNS: Final = (
-    b"-ERR Several masters have patterns, and those of Redis and Valkey do not tell which. Send "
-    b"PUBSUB NUMPAT to each node's own port.\r\n"
-)
+UNKNOWN_PATTERNS: Final = encode_error(refusals.UNKNOWN_PATTERNS)
 
 
 class ReplyCollector:

@@ -17,7 +17,7 @@ from sentrio.cluster.machine.shared_table import MAX_ROUTER_SILENCE_MS
 from sentrio.cluster.router.upstream import UNKNOWN, ServerInstance, UpstreamNode
 from sentrio.node.acl.users import DEFAULT
 from sentrio.node.client.address import Address, parse_address
-from sentrio.node.client.codec import Word, parse_pairs
+from sentrio.node.client.codec import Word, parse_pairs, raise_if_error
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.login import Credentials
@@ -134,6 +134,13 @@ class Peers:
                 "`sentrio top` and other routers cannot find this router, because its user may not "
                 "announce it. Give that user +cluster|routers and +cluster|router_announce."
             )
+
+    async def list_clients(self, node: UpstreamNode) -> bytes:
+        """Return a node's CLIENT LIST, with the router's own rights. Raises like a connection."""
+        text: bytes = raise_if_error(
+            await self._discovery.find_probe(node).call(["CLIENT", "LIST"])
+        )
+        return text
 
     async def connect_to_node(
         self, client: Client, node: UpstreamNode, process: ServerInstance

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from sentrio.cluster.router.upstream import Pool, Request, Upstream, UpstreamNode
 
 # Replies to FETCH that asking again would not change.
-FINAL_ERRORS: Final = (b"-ERR ", b"-NOAUTH", b"-WRONGPASS", b"-NOPERM")
+FINAL_ERRORS: Final = (b"-ERR ", b"-REFUSED", b"-NOREPLY", b"-NOAUTH", b"-WRONGPASS", b"-NOPERM")
 FAILURE_INTERVAL_NS: Final = 1_000_000_000  # less than the dispatcher's RETRY_RESET_NS
 
 

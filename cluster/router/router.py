@@ -27,6 +27,7 @@ from sentrio.cluster.router.monitoring import Monitoring
 from sentrio.cluster.router.peers import Peers
 from sentrio.cluster.router.probe import LoginDenied
 from sentrio.cluster.router.recovery import Recoveries
+from sentrio.cluster.router.rights import Rights
 from sentrio.cluster.router.slow_reads import Claims
 from sentrio.cluster.router.subscriptions import Subscriptions
 from sentrio.cluster.router.transactions import TransactionRouter
@@ -37,6 +38,7 @@ from sentrio.node.client.login import Credentials
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.suspension import BUSY
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR, MalformedReply
 from sentrio.node.protocol.resp import encode_error, encode_request
 from sentrio.node.system.network import CONNECT_TIMEOUT_SECONDS
@@ -121,8 +123,9 @@ class Router(Component):
         add_keyless_handlers(self.guard, self.broadcasting)
         self.logins = Logins(self.guard, auth_gate)
         self.cross_slot = CrossSlotRequests(self.guard, self.broadcasting, self._start)
-        TransactionRouter(self.guard, self.cross_slot, self.broadcasting)
-        clients = ClusterClients(self.guard, self.logins, self._peers, self._start)
+        self.rights = None if auth_gate is None else Rights(server, self.guard, self.broadcasting)
+        self.transactions = TransactionRouter(self.guard, self.cross_slot, self.broadcasting)
+        clients = ClusterClients(self.guard, self._peers, self._start)
         self.broadcasting.observers[b"acl|deluser"] = clients.disconnect_users
         self._monitoring = Monitoring(self.guard, self._peers, self.cross_slot.scripts, self._start)
         Caching(self.guard)
@@ -148,9 +151,16 @@ class Router(Component):
         password = config.text("masterauth") or config.text("requirepass")
         self.discovery.log_in(Credentials(user, password))
         self.cross_slot.coordination.log_in(user.encode(), password.encode())
+        if self.rights is not None:
+            self.rights.log_in(user.encode(), password.encode())
 
     def sections(self) -> Sequence[Section]:
-        return (Section(ROUTER_SECTION, self._collect),)
+        own = [Section(ROUTER_SECTION, self._collect)]
+        return own if self.rights is None else [*own, Section("Stats", self.rights.log.collect)]
+
+    def reset_statistics(self) -> None:
+        if self.rights is not None:
+            self.rights.log.reset_counts()
 
     def _collect(self) -> Fields:
         return [
@@ -179,6 +189,8 @@ class Router(Component):
         self._watchdog.tick(now_ns)
         self.waiting.tick(now_ns)
         self._claims.tick()
+        if self.rights is not None:
+            self.rights.tick(now_ns)
         self.cross_slot.coordination.tick(now_ns)
         links = [link for pool in self.dispatcher.pools for link in pool.upstreams.values()]
         for link in links:
@@ -362,6 +374,8 @@ async def _handshake(stream: trio.abc.Stream, upstream: Upstream) -> bytes:
     refusal = next((reply for reply in replies if reply[0] == ERROR), b"")
     if is_plain and refusal.startswith(b"-NOAUTH"):
         return b""  # each request gets the usual text for that
+    if refusal.startswith(b"-ERR max number of clients"):
+        return encode_error(refusals.NODE_IS_FULL)  # the client's own connection stays open
     if is_anonymous and not refusal:
         pool.dispatcher.was_open = True
     return refusal

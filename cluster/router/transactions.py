@@ -26,17 +26,16 @@ from sentrio.cluster.router.cursors import SCANS, ScanStep
 from sentrio.cluster.router.encoded import read_items, write_items
 from sentrio.cluster.router.guard import MULTI_SLOT, NO_SLOT, UNSHAREABLE, Client, RouterGuard
 from sentrio.cluster.router.keyless import find_error
-from sentrio.cluster.router.logins import DENIED
 from sentrio.cluster.router.merging import ReplyCollector, take_first
 from sentrio.cluster.router.upstream import (
     ABORTED,
-    DISCARDED,
     NOT_EXECUTED,
     UNCONFIRMED,
     RequestCallback,
     RequestGroup,
 )
 from sentrio.node.engine.command import ADMIN, NO_MANDATORY_KEYS, NOSCRIPT, READONLY, WRITE, Command
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import (
     NO_REPLY,
@@ -56,7 +55,10 @@ if TYPE_CHECKING:
     from sentrio.node.engine.transaction import QueuedCommand
 
 # Errors that EXEC passes on without saying that the transaction was discarded.
-PASSTHROUGH_ERRORS: Final = (b"-EXECABORT", b"-CROSSSLOT", UNCONFIRMED, DISCARDED, *NOT_EXECUTED)
+PASSTHROUGH_ERRORS: Final = (
+    *(b"-EXECABORT", b"-CROSSSLOT", *NOT_EXECUTED),
+    *(UNCONFIRMED, b"-" + refusals.NOREPLY),
+)
 # Commands that would change how the rest of the transaction is authorized, encoded or sent.
 NOT_QUEUED: Final = frozenset(
     (
@@ -68,6 +70,7 @@ STALE_FUNCTION: Final = (
     b"FCALL follows a change of the libraries, which it would not see. Send FUNCTION before "
     b"MULTI.\r\n"
 )
+NO_TRANSACTION: Final = b"-ERR EXEC without MULTI\r\n"
 NO_CHANGE: Final = b"*0\r\n"  # an empty transaction's reply, unless a watched key has changed
 
 
@@ -111,16 +114,17 @@ class TransactionRouter:
 
     def unwatch(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """End all watches (UNWATCH)."""
-        self._end_watches(client)
+        self.end_watches(client)
         return None
 
     def discard(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """End all watches, and let the engine discard the queued commands (DISCARD)."""
         if client.session.transaction is not None:
-            self._end_watches(client)
+            self.end_watches(client)
         return None
 
-    def _end_watches(self, client: Client) -> None:
+    def end_watches(self, client: Client) -> None:
+        """End the client's watches at the nodes."""
         for slot in client.watched:
             self._guard.ask(client.pool, [b"UNWATCH"], slot, _ignore)
         _reset_watch_state(client)
@@ -135,7 +139,7 @@ class TransactionRouter:
             return None
         queue = transaction.queue
         if transaction.has_failed or not (queue or client.watched):
-            self._end_watches(client)
+            self.end_watches(client)
             return None
         if client.watched and client.claimed and client.count:
             # The WATCH may have to be sent again.
@@ -149,21 +153,21 @@ class TransactionRouter:
                 return NO_REPLY
         session.discard_transaction()
         if _calls_changed_function(queue):
-            self._end_watches(client)
+            self.end_watches(client)
             return Encoded(ABORTED + STALE_FUNCTION)
         for queued in queue:
             error = find_error(self._guard, queued.command, queued.argv)
             if error is not None:
-                self._end_watches(client)
+                self.end_watches(client)
                 return Encoded(_explain_failure(encode_error(error.text)))
             if self._is_refused(queued.command):
-                self._end_watches(client)
+                self.end_watches(client)
                 return Encoded(
                     ABORTED + b"the router cannot queue '%b'. Send it before MULTI or after EXEC."
                     b"\r\n" % queued.command.name
                 )
         if client.watch_lost:
-            self._end_watches(client)
+            self.end_watches(client)
             return NULL_ARRAY
         if slot == MULTI_SLOT:
             plan = _TransactionPlan(self._cross_slot, client, queue)
@@ -217,7 +221,7 @@ class TransactionRouter:
         if plan.has_checked_watches:
             _reset_watch_state(client)
         elif client.watched and client.own_pool is not None:
-            self._end_watches(client)
+            self.end_watches(client)
         return _explain_failure(wire)
 
     def _forward(self, client: Client, queue: list[QueuedCommand], slot: int) -> None:
@@ -248,10 +252,9 @@ class TransactionRouter:
         self, client: Client, request: Request, scans: dict[int, ScanStep], wire: bytes
     ) -> bytes:
         if wire[0] == ERROR:
-            if wire.startswith(DENIED):
-                # The user may have lost this right.
-                self._dispatcher.find_pool(client.identity).permissions.discard(b"multi")
-            elif request.pinned and wire.startswith(NOT_EXECUTED):
+            if request.group is not None and NO_TRANSACTION in request.group.replies:
+                return encode_error(refusals.MULTI_REVOKED)
+            if request.pinned and wire.startswith(NOT_EXECUTED):
                 return encode(NULL_ARRAY, client.session.protocol)  # the keys may have moved
             return _explain_failure(wire)
         if scans and (items := read_items(wire)):
@@ -351,7 +354,7 @@ def _reset_watch_state(client: Client) -> None:
 def _explain_failure(wire: bytes) -> bytes:
     """Return the reply to EXEC, which says so if an error has discarded the transaction."""
     if wire[0] == ERROR and not wire.startswith(PASSTHROUGH_ERRORS):
-        return ABORTED + wire[1:].removeprefix(b"ERR ")
+        return ABORTED + wire[1:].removeprefix(b"ERR ").removeprefix(refusals.REFUSED)
     return wire
 
 

@@ -22,6 +22,7 @@ from sentrio.node.engine.promises import SUPPRESSED, Promises
 from sentrio.node.engine.proxies import EXECUTED, ROUTER_NAME, TICKET
 from sentrio.node.engine.recording import STREAM_ENDED
 from sentrio.node.engine.session import LARGE_REPLY
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR, PUSH, MalformedReply, ReplySplitter
 from sentrio.node.protocol.resp import encode_error, encode_request
 from sentrio.node.system.poller import READABLE, WRITABLE
@@ -48,8 +49,8 @@ NOT_EXECUTED: Final = (
     *(b"-ERR WAIT cannot be used with replica", b"-ERR WAITAOF cannot be used with replica"),
 )
 # The request was executed, but may be rolled back. Reads get it if they share a batch with a write.
-UNCONFIRMED: Final = b"-UNCONFIRMED "
-NOT_REPLICATED: Final = b"-UNCONFIRMED The request was executed"  # the node's own text
+UNCONFIRMED: Final = b"-" + refusals.UNCONFIRMED
+NOT_REPLICATED: Final = b"-" + refusals.NOT_REPLICATED
 SCRIPT_ERROR: Final = b"-" + EXECUTED
 DEFERRED: Final = b"-" + TICKET  # the reply to a slow read must be claimed (:mod:`.slow_reads`)
 ROLE_CHANGED: Final = encode_error(STREAM_ENDED.text)
@@ -60,7 +61,7 @@ ACK_INTERVAL_REPLIES: Final = 512
 ACK_INTERVAL_BYTES: Final = 256 * 1024
 ACK_IDLE_NS: Final = 1_000_000_000
 # Stands for a reply that was not kept, because no client will get it.
-DISCARDED: Final = b"-ERR The reply exceeds the client's limit\r\n"
+DISCARDED: Final = encode_error(refusals.REPLY_OVER_CLIENT_LIMIT)
 
 
 class UpstreamNode:
@@ -399,7 +400,6 @@ class Pool:
     - ``on_push``: called with each push message.
     - ``on_loss``: called with the node when a connection ends, unless the pool was closed.
     - ``on_move``: called with each slot that moves away from a connected node.
-    - ``permissions``: commands that a node has allowed for this identity (:mod:`.logins`).
     - ``ref_count``: tasks that still need the connections. Closing is deferred until it is 0.
     """
 
@@ -414,7 +414,6 @@ class Pool:
         "on_push",
         "on_loss",
         "on_move",
-        "permissions",
         "ref_count",
         "close_requested",
     )
@@ -438,7 +437,6 @@ class Pool:
         self.on_push = on_push
         self.on_loss = on_loss
         self.on_move = on_move
-        self.permissions: set[bytes] = set()
         self.ref_count = 0
         self.close_requested = False
 

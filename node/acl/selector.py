@@ -23,6 +23,12 @@ BOTH: Final = READ | WRITE
 
 MAX_DATABASE: Final = 2**31 - 1
 
+# Two of Sentrio's own commands come with other rights, because rules that were written for Redis do
+# not name them. A router sends the first as its client's user. A node sends the second as the user
+# that it replicates with, and slots stay locked until it gets an answer.
+COMPLETIONS: Final = b"cluster|completions"
+TRANSACTION_STATUS: Final = b"cluster|transaction_status"
+
 UNKNOWN_COMMAND: Final = b"Unknown command or category name in ACL"
 SYNTAX: Final = b"Syntax error"
 FIRST_OF_SUBCOMMAND: Final = b"Allowing first-arg of a subcommand is not supported"
@@ -125,6 +131,8 @@ class Selector:
         "exceptions",
         "first_arguments",
         "rules",
+        "uses_data",
+        "may_write",
         "all_keys",
         "keys",
         "all_channels",
@@ -141,6 +149,8 @@ class Selector:
         # Commands that are allowed only with one of these first arguments, in lower case.
         self.first_arguments: dict[bytes, list[bytes]] = {}
         self.rules: list[bytes] = []  # the words after +@all or -@all that are still effective
+        self.uses_data = False  # an allowed command reads or changes data, or publishes
+        self.may_write = False  # an allowed command changes data or publishes
 
         self.all_keys = False
         self.keys: dict[bytes, int] = {}  # patterns, with READ, WRITE or BOTH
@@ -159,6 +169,8 @@ class Selector:
         other.exceptions = set(self.exceptions)
         other.first_arguments = {name: list(words) for name, words in self.first_arguments.items()}
         other.rules = list(self.rules)
+        other.uses_data = self.uses_data
+        other.may_write = self.may_write
         other.all_keys = self.all_keys
         other.keys = dict(self.keys)
         other.channels = dict(self.channels)
@@ -200,6 +212,7 @@ class Selector:
             self.exceptions = set()
             self.first_arguments = {}
             self.rules = []
+            self.uses_data = self.may_write = self.allows_by_default
         elif word in (b"alldbs", b"resetdbs"):
             self.databases = None if word == b"alldbs" else []
         elif word.startswith(b"db="):
@@ -210,8 +223,10 @@ class Selector:
             self._add_channels(rule[1:])
         elif word[:2] in (b"+@", b"-@"):
             self._set_category(word, commands)
+            self._note_access(commands)
         elif word[:1] in (b"+", b"-"):
             self._set_command(word, commands)
+            self._note_access(commands)
         else:
             raise RuleError(SYNTAX)
 
@@ -298,6 +313,19 @@ class Selector:
             for subcommand in command.subcommands.values():
                 self._set(subcommand, allowed)
 
+    def _note_access(self, commands: Mapping[bytes, Command]) -> None:
+        """Update ``uses_data`` and ``may_write`` after a rule about commands."""
+        self.uses_data = self.may_write = False
+        for container in commands.values():
+            for command in (container, *(container.subcommands or {}).values()):
+                if command.needs_stream and (
+                    self.allows(command.name) or command.name in self.first_arguments
+                ):
+                    self.uses_data = True
+                    self.may_write = command.may_write
+                    if self.may_write:
+                        return
+
     def _record(self, word: bytes) -> None:
         """Add a word to the rules. It replaces those for the same commands or a part of them."""
         name = word[1:]
@@ -318,7 +346,14 @@ class Selector:
         if self.allows(command.name):
             return True
         words = self.first_arguments.get(command.name)
-        return words is not None and len(argv) > 1 and argv[1].lower() in words
+        if words is not None:
+            return len(argv) > 1 and argv[1].lower() in words
+        return self._implies(command.name) and b"-" + command.name not in self.rules
+
+    def _implies(self, name: bytes) -> bool:
+        if name == TRANSACTION_STATUS:
+            return self.allows(b"psync") or self.allows(b"cluster|syncslots")
+        return name == COMPLETIONS and self.uses_data
 
     def allows_key(self, key: bytes, access: int) -> bool:
         """Return whether a pattern allows this access to a key: a set of READ and WRITE."""

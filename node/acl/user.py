@@ -45,6 +45,10 @@ _CHANNELS: Final[dict[bytes, tuple[bool, bool]]] = {
     b"ssubscribe": (True, False),
     b"psubscribe": (True, True),
 }
+# Commands that concern every database, whichever is selected.
+_ALL_DATABASES: Final = frozenset(
+    (b"flushall", b"cluster|migrateslots", b"cluster|cancelslotmigrations", b"cluster|migration")
+)
 _accesses: Final[dict[tuple[str, ...], int]] = {}  # the results of find_access
 _READING: Final = frozenset(("access",))
 _WRITING: Final = frozenset(("insert", "delete", "update"))
@@ -303,20 +307,34 @@ class User:
                 worst = denial
         return worst
 
-    def allows_all_keys(self, command: Command, argv: list[bytes]) -> bool:
+    def allows_all_keys(self, command: Command, argv: list[bytes], database: int) -> bool:
         """Return whether the user may execute this request and read any key (SORT … BY, GET)."""
-        if self.unlimited:
-            return True
-        for selector in self.selectors:
-            if selector.allows_request(command, argv) and selector.allows_all_keys(READ):
-                return True
-        return False
+        return self.unlimited or any(
+            each.allows_request(command, argv) and each.allows_all_keys(READ)
+            for each in self._find_selectors(database)
+        )
 
-    def allows_prefix(self, command: bytes, prefix: bytes) -> bool:
+    def allows_prefix(self, command: bytes, prefix: bytes, database: int) -> bool:
         """Return whether the command with this full name may read all keys with a prefix."""
         return self.unlimited or any(
-            each.allows(command) and each.allows_prefix(prefix) for each in self.selectors
+            each.allows(command) and each.allows_prefix(prefix)
+            for each in self._find_selectors(database)
         )
+
+    def allows_database(self, command: bytes, database: int) -> bool:
+        """Return whether the command with this full name may be used in a database."""
+        return any(each.allows(command) for each in self._find_selectors(database))
+
+    def _find_selectors(self, database: int) -> list[Selector]:
+        """Return the selectors that apply in a database."""
+        return [
+            each for each in self.selectors if each.databases is None or database in each.databases
+        ]
+
+    @property
+    def may_write(self) -> bool:
+        """Whether the user may call any command that changes data or publishes."""
+        return any(selector.may_write for selector in self.selectors)
 
     def allows_subscription(self, channel: bytes, is_pattern: bool) -> bool:
         """Return whether a client may stay subscribed to a channel or a pattern of channels."""
@@ -434,7 +452,7 @@ def _check_databases(
         for position, number in zip(positions, numbers, strict=True):
             if number not in databases:
                 return Denial(DATABASE, argv[position], position)
-    if name == b"flushall":
+    if name in _ALL_DATABASES:
         return Denial(DATABASE, argv[0])
     if name not in (b"select", b"swapdb") and command.uses_data and current not in databases:
         return Denial(DATABASE, argv[0])

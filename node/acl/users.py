@@ -41,7 +41,7 @@ class Users:
         self, session: Session, command: Command, argv: list[bytes], context: bytes
     ) -> Denial | None:
         """Return what the client's user lacks for a request, after reporting it, or None."""
-        denial = session.user.check(command, argv, session.db.index)
+        denial = session.user.check(command, argv, find_database(session))
         if denial is not None:
             for notify in self.on_denial:
                 notify(session, denial, context)
@@ -149,6 +149,19 @@ class Users:
     def write(self) -> bytes:
         """Return the content of a file that defines all users."""
         return b"".join([user.describe() + b"\n" for user in self.sorted()])
+
+
+def find_database(session: Session) -> int:
+    """Return the database in which a client's next request will run, after a queued SELECT."""
+    transaction = session.transaction
+    if transaction is None or transaction.database < 0:
+        return session.db.index
+    return transaction.database
+
+
+def find_context(session: Session) -> bytes:
+    """Return the context that ACL LOG names for a client's own request."""
+    return b"toplevel" if session.transaction is None else b"multi"
 
 
 class SetUserError(Exception):

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from sentrio.node.acl.users import find_context
 from sentrio.node.engine.command import (
     MAY_REPLICATE,
     NO_AUTH,
@@ -87,8 +88,7 @@ def admit(session: Session, command: Command, argv: list[bytes]) -> Reply:
         if gate & GATE_UNAUTHENTICATED and not session.authenticated and not flags & NO_AUTH:
             return refuse(session, command, Error(b"NOAUTH Authentication required."))
         if gate & GATE_RESTRICTED:
-            context = b"toplevel" if session.transaction is None else b"multi"
-            denial = engine.users.check(session, command, argv, context)
+            denial = engine.users.check(session, command, argv, find_context(session))
             if denial is not None:
                 text = b"NOPERM " + denial.explain(session.user.name)
                 return refuse(session, command, Error(text))

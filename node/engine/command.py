@@ -434,6 +434,16 @@ class Command:
             return True
         return any(keys.is_key for keys in self.spec.keys)
 
+    @property
+    def may_write(self) -> bool:
+        """True if it may change data or publish."""
+        return self.access == ACCESS_WRITE or self.flags & MAY_REPLICATE != 0
+
+    @property
+    def needs_stream(self) -> bool:
+        """True if it reads or changes data, or publishes (:mod:`.recording`)."""
+        return self.access != 0 or self.flags & MAY_REPLICATE != 0
+
     def reset_stats(self) -> None:
         """Reset the counters (CONFIG RESETSTAT)."""
         self.nanoseconds = 0

@@ -63,6 +63,7 @@ from sentrio.node.engine.statistics import EngineStatistics
 from sentrio.node.engine.suspension import Suspension
 from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM
 from sentrio.node.keyspace.keyspace import Keyspace, KeyspaceStatistics
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import (
     BULK_HEADS,
     CACHED_LENGTHS,
@@ -480,7 +481,7 @@ class Engine:
         self.statistics.unexpected += 1
         details = "".join(traceback.format_exception(error))
         self.log.warning(f"Unexpected error in '{command.name.decode()}':\n{details}")
-        return Error(b"ERR internal error in '%b', see the server's log" % command.name)
+        return Error(refusals.INTERNAL_ERROR % command.name)
 
     def _reject(self, session: Session, command: Command | None, refusal: Reply) -> None:
         if session.transaction is None:

@@ -23,6 +23,7 @@ from mypy_extensions import i64
 from sentrio.node.engine.command import SKIP_SLOWLOG, Command
 from sentrio.node.engine.session import GATE_LARGE, GATE_REPLY, Session
 from sentrio.node.engine.transaction import QueuedCommand
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import Encoded, Error, Map, Push, Reply, SetReply, Verbatim, encode
 
 if TYPE_CHECKING:
@@ -42,10 +43,7 @@ MAX_HEADER_BYTES: Final = 16  # more than the bytes that RESP adds to a string b
 
 # Stands for a reply that exceeds `OutputLimits.find_reply_limit`. A handler may return it instead
 # of completing such a reply. It disconnects a client; only a proxy gets it as an error.
-OVERSIZED: Final = Error(
-    b"ERR The command was executed, but its reply exceeds the node's client-output-buffer-limit "
-    b"or maxmemory-clients"
-)
+OVERSIZED: Final = Error(refusals.REPLY_OVER_NODE_LIMIT)
 
 # Called with each command, its duration in nanoseconds, and the sizes of its request and reply.
 MeterObserver = Callable[[Session, Command, list[bytes], int, int, int], None]

@@ -31,6 +31,7 @@ from sentrio.node.engine.session import (
     GATE_SUBSCRIBED,
     Session,
 )
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import Error, Reply
 
 # ASK is not among them: the requests that follow for the same key get it, too.
@@ -42,24 +43,27 @@ EXECUTED: Final = b"EXECUTED "
 TICKET: Final = b"DEFERRED "
 UNKNOWN_TICKET: Final = Error(b"TRYAGAIN The ticket of the slow read has expired")
 CROWDED: Final = Error(b"TRYAGAIN All children for slow reads are busy")
-CANCELLED: Final = Error(
-    b"ERR The slow read was cancelled, because the client has closed its side of the connection. "
-    b"Keep that open until the reply has arrived."
-)
+CANCELLED: Final = Error(refusals.SLOW_READ_CANCELLED)
 
 ROUTER_NAME: Final = b"sentrio-router"  # of all connections that a router opens
 # The names that a sentinel gives to its two connections to a server (``setClientName`` in Redis's
 # sentinel.c).
 SENTINEL_NAME: Final = re.compile(rb"sentinel-[0-9a-f]{8}-(?:cmd|pubsub)")
-RESERVED_NAME: Final = (
-    b"ERR This client name is reserved for the connections of routers and sentinels, which CLIENT "
-    b"LIST leaves out. Connect with another name."
-)
+HELLO_CHANNEL: Final = b"__sentinel__:hello"  # on which sentinels announce themselves
 
 
 def is_internal_name(name: bytes) -> bool:
     """Return whether a client's name is that of a router's or a sentinel's connection."""
     return name == ROUTER_NAME or SENTINEL_NAME.fullmatch(name) is not None
+
+
+def is_sentinel(session: Session) -> bool:
+    """Return whether a client has a sentinel's name, and a user that a sentinel could work with.
+
+    Every user may choose a name, with HELLO.
+    """
+    is_named = SENTINEL_NAME.fullmatch(session.info.name) is not None
+    return is_named and session.user.allows_subscription(HELLO_CHANNEL, False)
 
 
 def is_internal(session: Session) -> bool:
@@ -73,6 +77,19 @@ def is_shared(session: Session) -> bool:
     if not session.is_proxy or session.is_routed:
         return False
     return not session.gate & (GATE_SUBSCRIBED | GATE_PUSHED | GATE_NO_KEYSPACE)
+
+
+def serves_router(session: Session) -> bool:
+    """Return whether a session executes requests of a router's clients, also within a script."""
+    client = session.caller or session
+    return client.is_proxy or client.is_routed or client.info.name == ROUTER_NAME
+
+
+def adapt_cluster_error(session: Session, text: bytes) -> bytes:
+    """Return an error of Redis Cluster, as a refusal if the client expects a single server."""
+    if serves_router(session) and text.startswith(b"ERR "):
+        return refusals.REFUSED + text.removeprefix(b"ERR ")
+    return text
 
 
 def note_refusal(session: Session, error: Error) -> None:

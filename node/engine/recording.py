@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.command import MAY_REPLICATE, NO_MANDATORY_KEYS, Command
+from sentrio.node.engine.command import NO_MANDATORY_KEYS, Command
 from sentrio.node.engine.meter import is_oversized
 from sentrio.node.engine.reply_marks import ACCESS_WRITE
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply, encode
@@ -31,8 +31,10 @@ MAX_RECORD_BYTES: Final = 1024 * 1024
 # Beyond this many bytes of unacknowledged replies, a stream keeps only short ones. Beyond twice as
 # many, it forgets all.
 MAX_UNACKNOWLEDGED_BYTES: Final = 8 * 1024 * 1024
+MAX_WANTED: Final = 1024 * 1024  # indices of replies that wait to be logged
 SHORT_REPLY_BYTES: Final = 256
 REPLY_OVERHEAD_BYTES: Final = 48
+INDEX_BYTES: Final = 40  # an integer and its place in a list
 # The record of a request that was executed, but whose reply is not kept.
 NOT_KEPT: Final = b""
 MINUS: Final = 45
@@ -45,16 +47,29 @@ class RecordedStream:
 
     - ``name``: by which the shard knows it. Empty if the node does not record it.
     - ``is_ended``: the node's role has changed since it was opened, so its requests are refused.
+    - ``is_read_only``: it is not recorded, because its user could not write when it was opened. If
+      the user gains that right, writes are refused, and the router opens another stream.
     - ``floor``: the index of the first reply that is kept.
     - ``size``: the bytes of the kept replies.
     """
 
-    __slots__ = ("session", "name", "is_ended", "floor", "size", "_replies", "_wanted", "_early")
+    __slots__ = (
+        "session",
+        "name",
+        "is_ended",
+        "is_read_only",
+        "floor",
+        "size",
+        "_replies",
+        "_wanted",
+        "_early",
+    )
 
     def __init__(self, session: Session, name: bytes) -> None:
         self.session = session
         self.name = name
         self.is_ended = False
+        self.is_read_only = False
         self.floor = 0
         self.size = 0
         self._replies: list[bytes] = []
@@ -71,14 +86,19 @@ class RecordedStream:
         """The greatest index that :meth:`encode_records` may name."""
         return self.next_index - (self._early is None)
 
+    @property
+    def memory(self) -> int:
+        """The bytes of the kept replies, and of the indices of those that are to be logged."""
+        return self.size + INDEX_BYTES * len(self._wanted)
+
     def refuses(self, command: Command) -> bool:
         """Return whether a request must not run, because it would not be recorded."""
-        if not self.is_ended:
+        if not self.is_ended and not self.is_read_only:
             return False
         transaction = self.session.transaction
         if transaction is not None and command.name == b"exec":
-            return any(_needs_stream(queued.command) for queued in transaction.queue)
-        return _needs_stream(command)
+            return any(self.refuses(queued.command) for queued in transaction.queue)
+        return command.needs_stream if self.is_ended else command.may_write
 
     def add(self, wire: bytes, is_wanted: bool) -> None:
         """Keep the next reply. ``is_wanted``: it is logged with the next entry."""
@@ -98,7 +118,7 @@ class RecordedStream:
 
     def keep(self, index: int) -> None:
         """Have the reply with this index logged, although its request only reads."""
-        if index >= self.floor and len(self._wanted) < MAX_UNACKNOWLEDGED_BYTES // 8:
+        if self.name and index >= self.floor and len(self._wanted) < MAX_WANTED:
             self._wanted.append(index)
 
     def acknowledge(self, count: int) -> None:
@@ -172,7 +192,7 @@ class Recorder:
                 self._release()
         self._depth += 1
         # The other commands take snapshots and offsets, and expect their own entries to be logged.
-        self._log.is_held = _needs_stream(command) or command.name in (b"exec", b"multi")
+        self._log.is_held = command.needs_stream or command.name in (b"exec", b"multi")
 
     def end(self) -> None:
         """Log what has been held back, unless an outer call of :meth:`begin` continues."""
@@ -238,11 +258,6 @@ class Recorder:
     def _note_writer(self, stream: RecordedStream) -> None:
         if not self._writers or self._writers[-1] is not stream:
             self._writers.append(stream)
-
-
-def _needs_stream(command: Command) -> bool:
-    """Return whether a command reads or writes data, or publishes."""
-    return command.access != 0 or command.flags & MAY_REPLICATE != 0
 
 
 def _may_join(command: Command) -> bool:

@@ -356,14 +356,18 @@ class Session:
     def memory(self) -> int:
         """The client's memory in bytes.
 
-        It consists of pending requests, queued commands, unsent replies, the names of watched keys
-        and subscriptions, and a fixed part.
+        It consists of pending requests, queued commands, unsent and recorded replies, the names of
+        the client, its watched keys and its subscriptions, and a fixed part.
         """
         size = SESSION_MEMORY + self.query_size + self.query_reserved + self.queued_memory
         if self.blocked is not None:
             size += self.blocked.size
         if self.promises is not None:
             size += self.promises.request_size + self.promises.reply_size
+        if self.stream is not None:
+            size += self.stream.memory
+        info = self.info
+        size += len(info.name) + len(info.library_name) + len(info.library_version)
         if self.socket.is_tls:
             size += TLS_MEMORY
         return size + self.watched.memory + self.subscriptions.memory + self.out_size

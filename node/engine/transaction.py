@@ -6,6 +6,8 @@ from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import mypyc_attr
 
+from sentrio.node.protocol.number import parse_integer
+
 if TYPE_CHECKING:
     from sentrio.node.engine.command import Command
 
@@ -26,7 +28,7 @@ class QueuedCommand:
 class Transaction:
     """An open transaction. It exists from MULTI until EXEC begins or it is discarded."""
 
-    __slots__ = ("queue", "flags", "memory", "has_failed", "is_asking")
+    __slots__ = ("queue", "flags", "memory", "has_failed", "is_asking", "database")
 
     def __init__(self) -> None:
         self.queue: list[QueuedCommand] = []
@@ -34,6 +36,7 @@ class Transaction:
         self.memory = 0  # bytes of their arguments
         self.has_failed = False  # a command could not be queued, so EXEC must fail
         self.is_asking = False  # it follows ASKING, which also holds for its scripts' commands
+        self.database = -1  # the one that the last queued SELECT names; negative without any
 
     def add(self, command: Command, argv: list[bytes]) -> None:
         """Queue a client's request."""
@@ -41,3 +44,7 @@ class Transaction:
         for argument in argv:
             self.memory += len(argument) + ARGUMENT_MEMORY
         self.flags |= command.flags
+        if command.name == b"select":
+            index = parse_integer(argv[1])
+            if index is not None and index >= 0:
+                self.database = index

@@ -50,6 +50,7 @@ from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import CLIENTS_PAUSED, REPLICA_ROLE, Database
 from sentrio.node.migration.key_transfer import KeyTransfer, find_existing
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError, Status
 from sentrio.node.replication.replica_restrictions import READ_ONLY
 from sentrio.node.replication.sync.confirmation import await_commit
@@ -69,13 +70,9 @@ MISPLACED_KEY: Final = (
 CONNECT_FAILED: Final = Error(b"IOERR error or timeout connecting to the client")
 WRITE_FAILED: Final = Error(b"IOERR error or timeout writing to target instance")
 READ_FAILED: Final = Error(b"IOERR error or timeout reading to target instance")
-INTERNAL_ERROR: Final = Error(b"ERR internal error in 'migrate', see the server's log")
+INTERNAL_ERROR: Final = Error(refusals.INTERNAL_ERROR % b"migrate")
 NOT_COMMITTED: Final = Error(
     b"TRYAGAIN The keys stay here, because this master cannot commit. See sync_state in INFO."
-)
-CANNOT_COMMIT: Final = (
-    b"ERR With sync-replication, keys of a migrating slot cannot be moved by a transaction or a "
-    b"script. Send MIGRATE by itself."
 )
 
 DEFAULT_TIMEOUT_MS: Final = 1000  # milliseconds, if the given timeout is not positive
@@ -403,7 +400,7 @@ class Migration(Component):
         transfer = self._make_transfer(ctx.db, names, options)
         if ctx.deny_blocking or self._nursery is None:
             if not options.copy and any(log.is_logged(transfer) for log in self.transfer_logs):
-                raise ReplyError(CANNOT_COMMIT)
+                raise ReplyError(refusals.MIGRATE_IN_TRANSACTION)
             return self._finish_inline(
                 ctx, options, transfer, self._transfer_blocking(options, transfer)
             )

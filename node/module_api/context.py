@@ -99,10 +99,15 @@ class Context:
         """Delete a key of any type, and return whether it existed."""
         return self._invocation.delete(key, event)
 
-    def may_read(self, prefix: bytes) -> bool:
-        """Return whether the user may read every key with this prefix through this command."""
+    def may_read(self, prefix: bytes, db: int) -> bool:
+        """Return whether this command may show the user every key with a prefix in a database."""
         invocation = self._invocation
-        return invocation.session.user.allows_prefix(invocation.requested, prefix)
+        return invocation.session.user.allows_prefix(invocation.requested, prefix, db)
+
+    def may_use_database(self, db: int) -> bool:
+        """Return whether the user may call this command for a database, selected or not."""
+        invocation = self._invocation
+        return invocation.session.user.allows_database(invocation.requested, db)
 
     def offload(self, cost_ns: int) -> None:
         """State how many nanoseconds the rest of a read will take, so that it stalls no client.

@@ -23,6 +23,7 @@ from sentrio.node.engine.session import Session
 from sentrio.node.module_api.execution import Begin, Execution
 from sentrio.node.module_api.invocation import Invocation
 from sentrio.node.module_api.metadata import Metadata
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
 from sentrio.node.server.waiting import wait_for_script
 
@@ -31,8 +32,6 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 PAUSE_POLL_SECONDS: Final = 0.01
-# Clients and routers repeat a request after errors such as CLUSTERDOWN, but never after this one.
-INTERRUPTED: Final = b"UNCONFIRMED The command was interrupted, and may have taken effect: %b"
 
 
 class Coroutines(Component):
@@ -139,7 +138,7 @@ class Coroutines(Component):
 
     def _interrupt(self, execution: Execution, wait: Wait, refusal: Error) -> None:
         if wait.command.flags & WRITE and execution.has_written:
-            refusal = Error(INTERRUPTED % refusal.text)
+            refusal = Error(refusals.INTERRUPTED % refusal.text)
         if wait.session.blocked is wait:
             self.engine.blocking.finish(wait, refusal)
 

@@ -19,6 +19,7 @@ from sentrio.node.engine.session import GATE_READS, GATE_RESTRICTED, MODULE_ADDR
 from sentrio.node.keyspace.database import EVENT_MODULE
 from sentrio.node.module_api.changes import OpenValue
 from sentrio.node.module_api.value_type import TypeMethods
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import Error, Reply, ReplyError
 from sentrio.node.structures.module_value import ModuleValue
 
@@ -27,12 +28,7 @@ MAX_CALL_DEPTH: Final = 32
 UNDECLARED_KEY: Final = b"ERR '%b' uses the undeclared key '%b'. Make it a parameter of type Key."
 NOT_A_WRITE: Final = b"ERR '%b' attempted to write. Declare it with write=True."
 NOT_CALLABLE: Final = b"ERR '%b' cannot call '%b'"
-NOT_SERVED: Final = b"ERR '%b' uses a key that this node cannot serve now: %b"
 STILL_EDITED: Final = b"ERR '%b' cannot call '%b' on a key that it has edited. Call that first."
-ON_COPIES: Final = (
-    b"ERR '%b' cannot call '%b' in a request that spans several slots. Give all keys the same hash "
-    b"tag."
-)
 TOO_DEEP: Final = b"ERR Commands of modules call each other more than %d levels deep"
 
 
@@ -146,7 +142,7 @@ class Invocation:
                 raise ReplyError(b"NOPERM " + denial.explain(session.user.name))
         refusal = engine.guards.ask(STAGE_ROUTE, STAGE_ROUTE, session, command, argv)
         if type(refusal) is Error:  # a redirect would make the client repeat the earlier writes
-            raise ReplyError(NOT_SERVED % (self.command.name, refusal.text))
+            raise ReplyError(refusals.MODULE_KEY_NOT_SERVED % (self.command.name, refusal.text))
 
     # Values.
 
@@ -241,7 +237,9 @@ class Invocation:
         command = self.session.engine.table.find_logged(argv)
         if isinstance(command, Error):
             if not self.session.engine.components:
-                raise ReplyError(ON_COPIES % (self.command.name, argv[0][:128]))
+                raise ReplyError(
+                    refusals.MODULE_CALL_ACROSS_SLOTS % (self.command.name, argv[0][:128])
+                )
             raise ReplyError(command.text)
         if not command.accepts(len(argv)):
             raise arity_error(command.name)

@@ -7,6 +7,7 @@ import sys
 from importlib import import_module
 from typing import Any
 
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import ReplyError
 
 
@@ -36,7 +37,7 @@ class _LazyModule:
             packages = _list_requirements(self.__extra) or [str(error.name)]
             command = shlex.join([sys.executable, "-m", "pip", "install", *packages])
             raise ReplyError(
-                f"ERR The server lacks the Python package '{error.name}'. Install it: {command}"
+                refusals.MISSING_PACKAGE % (str(error.name).encode(), command.encode())
             ) from None
         # Python looks up attributes faster in a class without __getattr__.
         proxy: Any = self

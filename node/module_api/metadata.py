@@ -13,6 +13,7 @@ from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.observer import KeyspaceObserver
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.packing import pack_words, unpack_words
 from sentrio.node.protocol.resp import ReplyError
 
@@ -21,7 +22,6 @@ MAX_METADATA_BYTES: Final = 4 * 1024 * 1024
 MAX_LINEAGE: Final = 64
 RANDOM_BITS: Final = 32
 
-TOO_LARGE: Final = b"ERR The metadata of modules would exceed 4 MB. Drop unused definitions."
 
 # Both are by module and by name. In changes, None deletes an entry.
 Entries = Mapping[str, Mapping[bytes, bytes]]
@@ -94,7 +94,7 @@ class Metadata(KeyspaceObserver):
                 entries[module] = kept
         revision = Revision(self._extend_lineage(base), entries)
         if len(revision.encode()) > MAX_METADATA_BYTES:
-            raise ReplyError(TOO_LARGE)
+            raise ReplyError(refusals.METADATA_TOO_LARGE)
         return revision
 
     def _extend_lineage(self, base: Revision) -> tuple[int, ...]:

@@ -3,23 +3,19 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from sentrio.node.module_api.coroutines import Coroutines
 from sentrio.node.module_api.execution import Execution, suspend
 from sentrio.node.module_api.invocation import Invocation
 from sentrio.node.module_api.metadata import Changes
 from sentrio.node.module_api.shard_call import call_here
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import ReplyError
 
 if TYPE_CHECKING:
     from sentrio.node.module_api.context import Context
     from sentrio.node.module_api.module import ShardFunction
-
-CANNOT_WAIT: Final = (
-    b"ERR '%b' needs all shards of the cluster, so it cannot be part of a transaction or a script. "
-    b"Send it by itself."
-)
 
 
 class Shards(Protocol):
@@ -72,4 +68,4 @@ def _find_coordinator(coroutines: Coroutines, invocation: Invocation, is_write: 
 
 def _check_can_wait(execution: Execution) -> None:
     if not execution.can_suspend:
-        raise ReplyError(CANNOT_WAIT % execution.invocation.command.name)
+        raise ReplyError(refusals.NEEDS_ALL_SHARDS % execution.invocation.command.name)

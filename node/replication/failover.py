@@ -29,8 +29,8 @@ from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import OK, Reply, ReplyError
-from sentrio.node.replication.master_side import DIVERGED
 from sentrio.node.services.clients.pause import BY_FAILOVER, FOREVER, PAUSE_WRITE, Pause
 
 if TYPE_CHECKING:
@@ -172,9 +172,9 @@ class Failover(Component):
             if not replicas[0].streaming:
                 raise ReplyError(b"ERR FAILOVER target replica is not online.")
         if all(replica.has_diverged for replica in replicas):
-            raise ReplyError(DIVERGED)
+            raise ReplyError(refusals.REPLICA_DIVERGED)
         if not set(replicas).intersection(self._master_side.list_successors()):
-            raise ReplyError(b"ERR FAILOVER requires a replica that is in the in-sync set.")
+            raise ReplyError(refusals.NO_SUCCESSOR)
         self._sync.check_handover()
 
     def _describe_target(self) -> str:

@@ -29,6 +29,7 @@ from sentrio.node.engine.session import (
     REPLY_NEVER,
     Session,
 )
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError, encode_request
 from sentrio.node.protocol.words import split_words
@@ -75,10 +76,6 @@ PING: Final = encode_request([b"PING"])
 
 NO_LINK: Final = b"NOMASTERLINK Can't SYNC while not connected with my master"
 PENDING_OUTPUT: Final = b"ERR SYNC and PSYNC are invalid with pending output"
-DIVERGED: Final = (
-    b"ERR Commands of the master have failed on the replica, so its data differ. Its log names "
-    b"them. It needs a full resync before it can be promoted."
-)
 NEEDS_MARK: Final = b"ERR Filtered replica requires EOF capability"
 
 
@@ -354,7 +351,7 @@ class MasterSide(Component):
         if id.lower() != self._history.id:
             raise ReplyError(b"ERR PSYNC FAILOVER replid must match my replid.")
         if self._history.failures:
-            raise ReplyError(DIVERGED)
+            raise ReplyError(refusals.REPLICA_DIVERGED)
         self._sync.check_promotion()
         self._control.promote()
         who = describe(ctx, self._hub).decode(errors="replace")

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
-from sentrio.node.services.pubsub import HELLO_CHANNEL
+from sentrio.node.engine.proxies import HELLO_CHANNEL
 from sentrio.node.system.files import explain
 
 if TYPE_CHECKING:

@@ -22,7 +22,7 @@ from sentrio.node.engine.command import (
 from sentrio.node.engine.command_log import FILE_ONLY, REPLICAS_ONLY
 from sentrio.node.engine.guards import STAGE_DISK, STAGE_REPLICA, STAGE_ROUTE
 from sentrio.node.engine.meter import MAX_HEADER_BYTES, OVERSIZED, estimate_size
-from sentrio.node.engine.proxies import EXECUTED
+from sentrio.node.engine.proxies import EXECUTED, adapt_cluster_error, serves_router
 from sentrio.node.engine.session import GATE_READS, GATE_RESTRICTED, GATE_SUBSCRIBED, Session
 from sentrio.node.lua.conversion import (
     Failure,
@@ -32,6 +32,7 @@ from sentrio.node.lua.conversion import (
     make_request,
     make_value,
 )
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import Error, Reply, Status
 from sentrio.node.scripting.flags import (
     ALLOW_CROSS_SLOT,
@@ -40,7 +41,7 @@ from sentrio.node.scripting.flags import (
     NO_CLUSTER,
     NO_WRITES,
 )
-from sentrio.node.scripting.shard_view import ALL_KEYS_COMMANDS, OTHER_SHARDS, needs_other_shards
+from sentrio.node.scripting.shard_view import ALL_KEYS_COMMANDS, needs_other_shards
 
 if TYPE_CHECKING:
     from sentrio.node.engine.engine import Engine
@@ -59,8 +60,8 @@ TO_REPLICAS: Final = 2
 TO_ALL: Final = 3
 
 OOM: Final = b"OOM command not allowed when used memory > 'maxmemory'."
-REPLY_TOO_LARGE: Final = b"ERR The command was executed, but its reply is too large for a script"
 CROSS_SLOT: Final = b"ERR Script attempted to access keys that do not hash to the same slot"
+NOT_ON_CLUSTER: Final = b"ERR Can not run script on cluster, 'no-cluster' flag is set."
 NOT_LOCAL: Final = b"ERR Script attempted to access a non local key in a cluster node"
 # Prefixes of cluster errors, and the errors that scripts get in their place.
 REROUTED: Final = (
@@ -72,13 +73,7 @@ REROUTED: Final = (
         b"CLUSTERDOWN The cluster is down",
         b"ERR Script attempted to execute a command while the cluster is down",
     ),
-    (
-        b"TRYAGAIN The slot is locked",
-        (
-            b"ERR Script attempted to access an undeclared key in another slot, which a "
-            b"transaction has locked. Declare the key, or give all keys the same hash tag."
-        ),
-    ),
+    (b"TRYAGAIN The slot is locked", refusals.SCRIPT_KEY_LOCKED),
 )
 
 _CHECKS: Final = Group("scripting")
@@ -305,7 +300,7 @@ class Runner:
         if flags is None:
             return None
         if flags & NO_CLUSTER and self.engine.cluster is not None:
-            return b"ERR Can not run script on cluster, 'no-cluster' flag is set."
+            return adapt_cluster_error(caller, NOT_ON_CLUSTER)
         if read_only and not flags & NO_WRITES:
             return b"ERR Can not execute a script with write flag using *_ro command."
         return None
@@ -387,7 +382,7 @@ class Runner:
         if kind is not Status and reply is not None:
             size = estimate_size(reply)
             if size > self.memory_limit or reply is OVERSIZED:
-                return self._reject(None, REPLY_TOO_LARGE)
+                return self._reject(None, refusals.REPLY_TOO_LARGE_FOR_SCRIPT)
             if size > engine.meter.large_reply:
                 engine.meter.report_nested(client, command, argv, reply)
         return make_value(reply, client.protocol)
@@ -425,25 +420,26 @@ class Runner:
         cluster = engine.cluster
         if cluster is None:
             return None
-        is_routed = run.caller.is_proxy or run.caller.is_routed
+        is_routed = serves_router(run.caller)
         if is_routed and command.name in ALL_KEYS_COMMANDS:
             if needs_other_shards(cluster, command.name, argv):
-                return OTHER_SHARDS
+                return refusals.SCRIPT_NEEDS_ALL_SHARDS
         client.asking = run.asking
         refusal = engine.guards.ask(STAGE_ROUTE, STAGE_ROUTE, client, command, argv)
         if refusal is not None:
             text = _text(refusal)
             for beginning, replacement in REROUTED:
                 if text.startswith(beginning):
-                    return replacement
-            return NOT_LOCAL + _suggest_hash_tag(argv) if is_routed else NOT_LOCAL
+                    return adapt_cluster_error(run.caller, replacement)
+            remedy = _suggest_hash_tag(argv) if is_routed else b""
+            return adapt_cluster_error(run.caller, NOT_LOCAL + remedy)
         if run.script.flags is not None and not run.script.flags & ALLOW_CROSS_SLOT:
             for position in command.key_positions(argv):
                 key, first_key = argv[position], run.first_key
                 if first_key is None:
                     run.first_key = key
                 elif key != first_key and cluster.find_slot(key) != cluster.find_slot(first_key):
-                    return CROSS_SLOT
+                    return adapt_cluster_error(run.caller, CROSS_SLOT)
         return None
 
     def _exceeds_growth_limit(self, run: ScriptRun, command: Command, argv: list[bytes]) -> bool:

@@ -18,6 +18,7 @@ from sentrio.node.engine.command import Group, KeySpec
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.session import Session
 from sentrio.node.lua.conversion import CompileError
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.number import MAX_INTEGER
 from sentrio.node.protocol.resp import OK, Error, Reply, ReplyError
 from sentrio.node.scripting.api import TARGETS, Api
@@ -39,7 +40,6 @@ MAX_SENTINEL_WAIT_MS: Final = 200  # then its requests other than PING get BUSY
 # A script may always use this much memory, in bytes.
 MIN_MEMORY_LIMIT_BYTES: Final = 32 * 1024 * 1024
 
-SERVER_EXITS: Final = b"ERR The server exits."
 NO_SCRIPT: Final = b"NOSCRIPT No matching script. Please use EVAL."
 
 WRITE_FLAGS: Final = "noscript stale skip_monitor may_replicate no_mandatory_keys"
@@ -138,7 +138,7 @@ class Scripts(Component):
         suspension = self.engine.suspension
         if suspension.is_active and request.save is not False:
             if self.runner.run is not None and not self.runner.run.written:
-                self.runner.end(SERVER_EXITS)
+                self.runner.end(refusals.SERVER_EXITS)
             ended = trio.Event()
             suspension.defer_if_active(ended.set)
             raise ShutdownTooEarly(ended)
@@ -174,7 +174,7 @@ class Scripts(Component):
             suspension.drop_deferred()
             while suspension.is_active:
                 if self.runner.run is not None:
-                    self.runner.end(SERVER_EXITS)
+                    self.runner.end(refusals.SERVER_EXITS)
                 suspension.resume()
 
     # The scripts.
@@ -404,7 +404,7 @@ class Scripts(Component):
             return OK
         if mode not in (b"yes", b"sync"):
             raise ReplyError(b"ERR Use SCRIPT DEBUG YES/SYNC/NO")
-        return Error(b"ERR SCRIPT DEBUG is not supported: use redis.log() in the script")
+        return Error(refusals.NO_SCRIPT_DEBUGGER)
 
     @GROUP.command(
         "script|help",

@@ -17,11 +17,6 @@ if TYPE_CHECKING:
 ALL_KEYS_COMMANDS: Final = frozenset(
     (b"dbsize", b"flushall", b"flushdb", b"keys", b"randomkey", b"scan")
 )
-OTHER_SHARDS: Final = (
-    b"ERR Script attempted to use the keys of all shards, but runs at one node. Call it without "
-    b"keys, so that the router runs it, or begin the pattern of KEYS or SCAN with the hash tag of "
-    b"its keys."
-)
 # The beginning of a pattern, up to the end of its first hash tag, if it has no wildcards.
 _TAGGED_PREFIX: Final = re.compile(rb"[^*?\[\\{]*+\{[^*?\[\\}]++\}")
 

@@ -43,7 +43,6 @@ if TYPE_CHECKING:
 GROUP: Final = Group("pubsub")
 GROUP.container("pubsub", since="2.8.0", summary="A container for Pub/Sub commands.")
 
-HELLO_CHANNEL: Final = b"__sentinel__:hello"  # on which sentinels announce themselves
 
 # Memory accounted for a subscription, in bytes, in addition to the length of its name.
 CHANNEL_MEMORY: Final = 256

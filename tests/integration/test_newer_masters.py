@@ -9,7 +9,7 @@ from click.testing import CliRunner
 
 from sentrio.cluster.operator.deployment.errors import EXIT_REFUSED
 from sentrio.cluster.operator.tool.commands import cluster as tool
-from sentrio.node.replication.master_side import DIVERGED
+from sentrio.node.protocol import refusals
 from sentrio.testing import Cluster, ClusterNode, ServerProcess
 from tests.clusters import OURS, REAL, make_cluster
 from tests.conftest import require_newest
@@ -45,7 +45,7 @@ def test_a_replica_that_has_missed_a_write_is_not_promoted(cluster: Cluster) -> 
     call(first, "ARSET", "{b}array", 0, "x")
     cluster.wait_until(lambda: count_failures(replica), "the failure")
     for how in ([], ["FORCE"]):
-        assert ask(replica, "CLUSTER", "FAILOVER", *how) == Error(DIVERGED)
+        assert ask(replica, "CLUSTER", "FAILOVER", *how) == Error(refusals.REPLICA_DIVERGED)
     entry = f"127.0.0.1:{replica.port}"
     for words in (["check", entry], ["failover", entry, "--yes"]):
         result = CliRunner().invoke(tool, words)

@@ -97,7 +97,6 @@ def log_in(client: Client, name: str, *rules: str) -> None:
 
 
 def test_a_deleted_user_gets_no_rights(cluster: Cluster, process: int) -> None:
-    """Only a node's own complaint about the arguments shows that it would let the user call."""
     with Client(process) as admin, Client(process) as client:
         log_in(client, "gone", "+get")
         assert admin("AUTH", PASSWORD) == OK
@@ -139,12 +138,12 @@ def test_subscriptions_follow_logins_and_rights(router: int) -> None:
         assert client.read_rest() == b""
 
 
-def test_tracking_tells_which_right_it_lacks(router: int) -> None:
+def test_redirected_tracking_needs_no_right_to_client_id(router: int) -> None:
     with Client(router) as listener, Client(router) as client:
         assert listener("AUTH", PASSWORD) == OK
         number = client_id(listener)
         log_in(client, "tracker", "+@all", "-client|id")
-        assert fails(client("CLIENT", "TRACKING", "ON", "REDIRECT", number), b"NOPERM")
+        assert client("CLIENT", "TRACKING", "ON", "REDIRECT", number) == OK
 
 
 def test_a_first_password_keeps_new_clients_out() -> None:
@@ -291,7 +290,7 @@ def test_a_router_may_have_a_password_of_its_own(cluster: Cluster, open_cluster:
 
 def test_a_router_without_the_password_says_so(cluster: Cluster) -> None:
     with RouterProcess(cluster.nodes) as router, Client(router) as client:
-        assert fails(client("AUTH", PASSWORD), b"ERR The nodes do not accept the router's own")
+        assert fails(client("AUTH", PASSWORD), b"REFUSED The nodes do not accept the router")
 
 
 @pytest.mark.parametrize("start", [b"*2\r\n$4\r\nECHO\r\n$1000000\r\n", b"AUTH wrong\r\n*1000\r\n"])

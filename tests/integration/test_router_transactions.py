@@ -253,7 +253,7 @@ def test_a_denied_setting_aborts_the_transaction(
     assert client("ACL", "SETUSER", "plain", *rules) == OK
     with Client(cluster.router) as app:
         assert app("AUTH", "plain", "pass") == OK
-        reply = run_pipeline(app, ["MULTI"], ["MSET", "a", 1, "b", 1], denied.split(), ["EXEC"])[-1]
-    assert isinstance(reply, Error)
-    assert reply.text.startswith(b"EXECABORT Transaction discarded because of: NOPERM")
+        replies = run_pipeline(app, ["MULTI"], ["MSET", "a", 1, "b", 1], denied.split(), ["EXEC"])
+    errors = [reply.text.split()[0] for reply in replies if isinstance(reply, Error)]
+    assert errors == [b"NOPERM", b"EXECABORT"]
     assert client("DBSIZE") == 0

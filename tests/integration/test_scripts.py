@@ -156,7 +156,7 @@ def test_script_that_has_written_is_not_killed(start_node: StartServer) -> None:
             assert client.read_rest() == b""
             error = caller.read()
             assert isinstance(error, Error)
-            assert error.text.startswith(b"ERR The server exits.")
+            assert error.text.startswith(b"NOREPLY The server exits.")
     assert server.wait_for_exit() == 0
     server.start()
     with Client(server) as client:

@@ -211,7 +211,7 @@ def test_only_a_member_is_promoted_unless_the_loss_is_accepted(group: Sentinels)
     assert isinstance(refusal, Error)
     assert b"FAILOVER ACCEPT-LOSS" in refusal.text
     assert ask(old, "FAILOVER") == Error(
-        b"ERR FAILOVER requires a replica that is in the in-sync set."
+        b"REFUSED FAILOVER requires a replica that is in the in-sync set."
     )
 
     with suspended(old):
@@ -261,7 +261,7 @@ def test_sync_replication_needs_sentinels(node: ServerProcess) -> None:
     assert "sync_state" not in node.info("replication")
     assert code(ask(node, "CONFIG", "SET", "sync-sentinels", "no-port")) == b"ERR"
     assert code(ask(node, "CONFIG", "SET", "sync-sentinels", "a:26379,b:26379")) == b"ERR"
-    assert code(ask(node, "FAILOVER", "ACCEPT-LOSS")) == b"ERR"
+    assert code(ask(node, "FAILOVER", "ACCEPT-LOSS")) == b"REFUSED"
 
 
 def test_switching_it_off_releases_the_replies_and_empties_the_set(group: Sentinels) -> None:
@@ -289,7 +289,7 @@ def test_after_a_crash_of_all_members_the_shard_waits_for_all(policy: str) -> No
             replica.kill()
         replica.start()
         wait_for(replica, "sync_waiting_for", master.endpoint)
-        assert code(ask(replica, "REPLICAOF", "NO", "ONE")) == b"ERR"
+        assert code(ask(replica, "REPLICAOF", "NO", "ONE")) == b"REFUSED"
 
         master.start()
         group.wait_until_whole()

@@ -484,7 +484,7 @@ def test_it_has_a_port_for_clients_without_cluster_support(command: str, tmp_pat
             assert subprocess.check_output([*words, "DBSIZE"]) == b"20\n"
             selected = subprocess.check_output([*words, "SELECT", "15"])
             is_ours = command == " ".join(node_command())
-            assert selected.startswith(b"OK" if is_ours else b"ERR SELECT is not allowed")
+            assert selected.startswith(b"OK" if is_ours else b"REFUSED SELECT is not allowed")
             written = subprocess.check_output([*words, "MSET", "a", "1", "b", "2"])
             assert written.startswith(b"OK" if is_ours else b"CROSSSLOT")
             psutil.Process(router["process_id"]).kill()

@@ -15,10 +15,11 @@ import trio
 
 from sentrio.cluster.mode import completion_log
 from sentrio.cluster.mode.completion_log import CompletionLog
+from sentrio.cluster.router.rights import MAX_RULES_AGE_NS
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
-from sentrio.node.client.errors import ErrorReply
+from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.login import Credentials
 from sentrio.node.engine.component import find_component
 from sentrio.node.engine.recording import MAX_RECORD_BYTES
@@ -91,7 +92,7 @@ def play(scenario: Callable[[Scene, AsyncConnection], Awaitable[None]], *lines: 
         await cluster.order(scene.router, "DEL", KEY)
         with scene.connect() as client:
             assert await client.call("BLPOP", QUEUE, "0.01") is None
-            await client.pipeline([("MULTI",), ("EXEC",)])  # the router checks this right once
+            await client.pipeline([("MULTI",), ("EXEC",)])  # the router now has the user's rules
             await scenario(scene, client)
 
     run_scenario(prepare, *lines)
@@ -344,7 +345,7 @@ def test_the_table_stays_small(monkeypatch: pytest.MonkeyPatch) -> None:
     play(scenario)
 
 
-def test_the_command_needs_a_login_but_no_rights_and_ends_the_stream() -> None:
+def test_the_command_comes_with_a_right_to_write_and_ends_the_stream() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         words = ("CLUSTER", "COMPLETIONS")
         with pytest.raises(ErrorReply):
@@ -366,5 +367,54 @@ def test_the_command_needs_a_login_but_no_rights_and_ends_the_stream() -> None:
             assert await second.call(*words, "FETCH", stream, 1) == [b"found", 0, 1, b":2\r\n"]
             await scene.cluster.wait_until(lambda: len(get_log(scene.master).table.open) < streams)
             assert await second.call(*words, "FETCH", b"other:" * 2 + b"1-a", 0) == [b"elsewhere"]
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("rules", [["-@all"], ["+get"]], ids=["no rights", "reader"])
+def test_a_user_who_cannot_write_gets_records_only_after_gaining_that_right(
+    rules: list[str],
+) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        table = get_log(scene.master).table
+        await client.call("ACL", "SETUSER", "late", "on", ">secret", "~*", *rules)
+        with scene.connect() as late:
+            await late.call("AUTH", "late", "secret")
+            streams = len(table.open)
+            await late.pipeline([("GET", KEY)])
+            assert len(table.open) == streams
+            await client.call("ACL", "SETUSER", "late", "+incr")
+            assert await late.call("INCR", KEY) == 1
+            assert len(table.open) == streams + 1
+
+    play(scenario)
+
+
+def test_the_indices_of_a_stream_count_as_its_clients_memory() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        with scene.connect(scene.master) as direct:
+            await direct.call("CONFIG", "SET", "maxmemory-clients", "200kb")
+            await direct.call("CLUSTER", "COMPLETIONS", "OPEN")
+            request: list[Word] = ["CLUSTER", "COMPLETIONS", "ACK", 0, "KEEP", *range(1000, 2000)]
+            assert await direct.call(*request) == b"OK"
+
+            async def repeat() -> None:
+                for _ in range(10):
+                    await direct.call(*request)
+
+            with pytest.raises(Unreachable):
+                await repeat()
+
+    play(scenario)
+
+
+def test_the_routers_own_commands_do_not_wait_for_nodes_that_hang() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        for node in scene.cluster.nodes:
+            scene.simulation.lose(node.host, scene.router.host)
+        await trio.sleep(2 * MAX_RULES_AGE_NS / 1e9)
+        with trio.fail_after(0.5):
+            for _ in range(20):
+                assert await client.call("ECHO", "x") == b"x"
 
     play(scenario)

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from sentrio.node.acl.selector import Patterns
 from sentrio.node.config import ConfigError, ConfigFileError
 from sentrio.node.config.rewriting import rewrite_text
+from sentrio.node.engine.proxies import is_sentinel
 from sentrio.node.protocol import pattern as glob
 from sentrio.node.server.process import CannotStart
 from tests.inprocess import LocalClient, LocalServer
@@ -654,3 +655,31 @@ def test_what_was_allowed_before_is_checked_again(server: LocalServer, admin: Lo
     assert user("GET", "b:1") == NULL_BULK
     assert admin("ACL", "SETUSER", "ada", "db=0") == OK
     assert user("SELECT", 1) == Error(b"NOPERM No permissions to access database")
+
+
+def test_sort_reads_other_keys_only_by_a_selector_for_its_database(server: LocalServer) -> None:
+    client = User(server, "u", "db=0 ~list +@all (db=1 ~* +@all)")
+    assert server.connect()("SET", "secret:1", "x") == OK
+    assert client("RPUSH", "list", 1) == 1
+    assert (
+        b"insufficient ACL permissions" in repr(client("SORT", "list", "GET", "secret:*")).encode()
+    )
+
+
+def test_a_user_without_rights_cannot_fill_the_log(server: LocalServer, admin: LocalClient) -> None:
+    client = User(server, "u", "-@all")
+    long_name = b"x" * 1_000_000
+    before = client.session.memory
+    client("HELLO", 2, "SETNAME", long_name)
+    assert client.session.memory >= before + len(long_name)
+    assert isinstance(client("AUTH", long_name, "wrong"), Error)
+    assert 1000 < len(repr(admin("ACL", "LOG"))) < 10_000
+
+
+@pytest.mark.parametrize(("rules", "is_trusted"), [("+@all", False), ("&__sentinel__:hello", True)])
+def test_only_a_user_with_the_hello_channel_is_served_as_a_sentinel(
+    server: LocalServer, rules: str, is_trusted: bool
+) -> None:
+    client = User(server, "u", rules)
+    client("HELLO", 2, "SETNAME", "sentinel-0123abcd-cmd")
+    assert is_sentinel(client.session) == is_trusted

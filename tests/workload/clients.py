@@ -56,7 +56,7 @@ REFUSALS: Final = (
     *ELSEWHERE,
     *("MOVED ", "ASK ", "TRYAGAIN ", "CLUSTERDOWN ", "LOADING ", "BUSY ", "OOM ", "MISCONF "),
     *("NOREPLICAS ", "NOSYNCREPLICAS ", "EXECABORT "),
-    "ERR The node refused the command for a moment",
+    "REFUSED The node refused the command for a moment",
 )
 NOT_REPLICATED: Final = "UNCONFIRMED The request was executed"
 # Errors that leave it open: the router's, and those of a master that learns during a script that it

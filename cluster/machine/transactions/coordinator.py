@@ -61,23 +61,22 @@ from sentrio.cluster.machine.transactions.steps import (
     Step,
     StepContext,
 )
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR
+from sentrio.node.protocol.resp import encode_error
 
 # Errors with which a node refuses a whole request, and that no other attempt would avoid.
-REFUSALS: Final = (b"-NOSYNCREPLICAS ", b"-NOREPLICAS ", b"-MISCONF ", b"-BUSY ")
+REFUSALS: Final = (
+    *(b"-NOSYNCREPLICAS ", b"-NOREPLICAS ", b"-MISCONF ", b"-BUSY "),
+    *(b"-" + refusals.REFUSED, b"-" + refusals.NOREPLY),
+)
 # Those of a node that does not know the protocol, or does not let the router use it.
 UNSUPPORTED: Final = (b"-ERR unknown subcommand", b"-NOPERM ", b"-NOAUTH ", b"-WRONGPASS ")
 # Those that show that a COMMIT was not executed.
 NOT_COMMITTED: Final = (b"-CLUSTERDOWN ", b"-LOADING ", b"-MASTERDOWN ", b"-READONLY ")
-CLAIM_LOST: Final = (b"-UNCONFIRMED ", b"-CLUSTERDOWN ")
-UNDECIDED: Final = (
-    b"-UNCONFIRMED The reply of the shard that decides the transaction was lost. All of it takes "
-    b"effect, or none.\r\n"
-)
-INCOMPLETE: Final = (
-    b"-UNCONFIRMED The transaction was committed, but a shard has not confirmed its part. It "
-    b"completes that when it can.\r\n"
-)
+CLAIM_LOST: Final = (b"-" + refusals.UNCONFIRMED, b"-CLUSTERDOWN ")
+UNDECIDED: Final = encode_error(refusals.DECISION_LOST)
+INCOMPLETE: Final = encode_error(refusals.COMMIT_INCOMPLETE)
 
 
 class AttemptFailed(Exception):

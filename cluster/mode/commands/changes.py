@@ -18,10 +18,10 @@ from sentrio.node.engine.arguments import SYNTAX_ERROR, arity_error, integer, su
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET, MAX_PORT
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError, Status
-from sentrio.node.replication.master_side import DIVERGED
 from sentrio.node.system.network import parse_ip
 
 GROUP: Final = Group("cluster")
@@ -30,10 +30,6 @@ GROUP.container("cluster", since="3.0.0", summary="A container for cluster comma
 ADMIN: Final = "admin stale no_async_loading"
 # Subcommands that change no data, and that masters of Valkey or Redis send to their replicas.
 REPLICATED: Final = (b"cluster|setslot", b"cluster|failover", b"cluster|syncslots")
-NO_DATA: Final = (
-    b"ERR This replica has not received its master's data. Its log says why. To promote it and "
-    b"lose them, use CLUSTER FAILOVER TAKEOVER."
-)
 
 HELP: Final = (
     "CLUSTER <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
@@ -533,9 +529,11 @@ class ClusterCommands(ClusterFamily):
         if not word and (master.failed or master.link is None or not master.link.open):
             raise ReplyError(b"ERR Master is down or failed, please use CLUSTER FAILOVER FORCE")
         if word == b"force" and cluster.lacks_data():
-            raise ReplyError(NO_DATA)  # without FORCE, the failover waits for the data
+            raise ReplyError(
+                refusals.REPLICA_WITHOUT_DATA
+            )  # without FORCE, the failover waits for the data
         if word != b"takeover" and cluster.has_diverged():
-            raise ReplyError(DIVERGED)
+            raise ReplyError(refusals.REPLICA_DIVERGED)
         if word:
             cluster.sync.check_promotion()  # without FORCE, the failover waits for the membership
         if word == b"takeover":

@@ -9,7 +9,7 @@ from sentrio.cluster.mode.commands.family import DISABLED
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
-from sentrio.node.engine.session import GATE_UNAUTHENTICATED, Session
+from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ class CompletionCommands(Component):
     @GROUP.command(
         "cluster|completions",
         -3,
-        "noscript loading stale skip_monitor skip_slowlog no_auth no_multi allow_busy",
+        "noscript loading stale skip_monitor skip_slowlog no_multi allow_busy",
         since="8.8.0",
         complexity="O(N) where N is the number of replies that it concerns.",
         summary="Lets a router find out which of its requests were executed before a failure.",
@@ -41,10 +41,8 @@ class CompletionCommands(Component):
     def completions(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Execute OPEN, ``ACK count [KEEP index ...]``, ``FETCH stream index`` or ``CLAIM ticket``.
 
-        It has the flag ``no_auth`` so that every user may send it, but it does need a login.
+        The right to any command for data includes this one (:mod:`sentrio.node.acl.selector`).
         """
-        if ctx.gate & GATE_UNAUTHENTICATED and not ctx.authenticated:
-            raise ReplyError(b"NOAUTH Authentication required.")
         log = self._log
         if log is None:
             raise ReplyError(DISABLED)

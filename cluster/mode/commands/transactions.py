@@ -94,11 +94,12 @@ class TransactionCommands(ClusterFamily):
             participant.forget(txid)
         return OK
 
-    # Any user may ask, so that no rule can leave slots locked. The IDs are secrets.
+    # Each question makes open transactions start again. The user of the nodes may always ask
+    # (`node/acl/selector.py`).
     @GROUP.command(
         "cluster|transaction_status",
         -4,
-        "readonly no_auth noscript no_multi skip_monitor skip_slowlog",
+        f"readonly {FLAGS}",
         since="7.4.0",
         complexity="O(N) for N transactions.",
         summary="Tells another node how transactions have ended, and aborts undecided ones.",
@@ -109,8 +110,6 @@ class TransactionCommands(ClusterFamily):
     def status(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the state of each transaction at the owner of the slot before it."""
         transactions = self._mode.transactions
-        if not ctx.authenticated:
-            raise ReplyError(b"NOAUTH Authentication required.")
         if len(argv) % 2:
             raise arity_error(b"cluster|transaction_status")
         slots = [parse_slot(word) for word in argv[2::2]]

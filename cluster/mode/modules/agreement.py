@@ -12,9 +12,9 @@ from sentrio.cluster.machine.state import ClusterNode, State
 from sentrio.cluster.mode.modules.links import Links
 from sentrio.cluster.mode.modules.messages import ADOPT, METADATA, PROPOSE, READING, WRITING
 from sentrio.cluster.mode.modules.retries import Retries, Unavailable
-from sentrio.node.module_api.coroutines import INTERRUPTED
 from sentrio.node.module_api.execution import Execution, Restart
 from sentrio.node.module_api.metadata import INITIAL, Changes, Metadata, Revision, parse_revision
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import ReplyError
 from sentrio.node.protocol.slots import SLOTS
 
@@ -90,7 +90,7 @@ class Agreement:
         except ReplyError as error:
             if proposal is None:
                 raise
-            raise ReplyError(INTERRUPTED % error.text) from None
+            raise ReplyError(refusals.INTERRUPTED % error.text) from None
 
 
 def _has_missed_change(execution: Execution, newest: Revision, changes: Changes) -> bool:

@@ -21,6 +21,7 @@ from sentrio.node.module_api.execution import Exclusions, suspend
 from sentrio.node.module_api.invocation import Invocation
 from sentrio.node.module_api.module import ShardFunction
 from sentrio.node.module_api.shard_call import await_result, call_here
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import Reply, ReplyError
 from sentrio.node.protocol.slots import iterate_slots
 
@@ -29,7 +30,6 @@ if TYPE_CHECKING:
 
 COMMIT_POLL_SECONDS: Final = 0.001
 
-NO_FUNCTION: Final = b"ERR A shard lacks the module %b or its function %b. Load it on all nodes."
 NO_USER: Final = b"NOPERM A shard does not know the user %b. Create it on all nodes."
 
 
@@ -43,7 +43,7 @@ def answer_call(
     loaded = modules.loaded.get(name)
     function = loaded.module._declared.shard_functions.get(function_name) if loaded else None
     if loaded is None or function is None or function.is_write != bool(command.flags & WRITE):
-        raise ReplyError(NO_FUNCTION % (request.module, request.function))
+        raise ReplyError(refusals.SHARD_LACKS_MODULE % (request.module, request.function))
     if modules.metadata.revision.version < request.version:
         raise ReplyError(OUTDATED)
     pool = loaded.server._binding.pool

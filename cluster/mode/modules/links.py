@@ -17,6 +17,7 @@ from sentrio.node.client.address import LOOPBACK, NodeAddress
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable, WrongPassword
 from sentrio.node.client.login import Credentials
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import ReplyError
 
 if TYPE_CHECKING:
@@ -32,14 +33,6 @@ TRANSIENT_CODES: Final = frozenset(
     ("BUSY", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "READONLY", "TRYAGAIN", "UNCONFIRMED")
 )
 UNKNOWN_COMMAND: Final = "ERR unknown subcommand 'MODULE"
-NOT_OURS: Final = (
-    "ERR The command needs all shards, but the master {} is no Sentrio node. Fail over to one, or "
-    "move its slots."
-)
-NO_LOGIN: Final = (
-    "ERR The command needs all shards, but the master {} does not accept this node's login. Set "
-    "masteruser and masterauth to a user with all rights."
-)
 
 
 class Links:
@@ -89,7 +82,7 @@ class Links:
                 try:
                     return await self._exchange(node, address, request)
                 except WrongPassword:
-                    raise ReplyError(NO_LOGIN.format(address)) from None
+                    raise ReplyError(refusals.SHARD_DENIES_LOGIN % str(address).encode()) from None
                 except Unreachable as error:
                     self._close_idle(node)
                     raise Unavailable(f"a master does not answer: {error}") from None
@@ -113,7 +106,7 @@ class Links:
         if isinstance(reply, bytes):
             return reply
         if not isinstance(reply, ErrorReply) or reply.text.startswith(UNKNOWN_COMMAND):
-            raise ReplyError(NOT_OURS.format(address))
+            raise ReplyError(refusals.SHARD_IS_FOREIGN % str(address).encode())
         if reply.code in TRANSIENT_CODES:
             raise Unavailable(f"{address} replies: {reply.text}")
         raise ReplyError(reply.text)

@@ -6,8 +6,8 @@ from typing import Final
 
 import trio
 
-from sentrio.node.module_api.coroutines import INTERRUPTED
 from sentrio.node.module_api.execution import Execution
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import ReplyError
 
 # Less than the timeout after which redis-py sends again. A router then repeats the command.
@@ -39,6 +39,6 @@ class Retries:
         waited = now - self._failed_at
         has_written = self._execution.has_written
         if waited >= (MAX_WRITE_WAIT_SECONDS if has_written else MAX_WAIT_SECONDS):
-            text = INTERRUPTED if has_written else NEEDS_ALL_SHARDS
+            text = refusals.INTERRUPTED if has_written else NEEDS_ALL_SHARDS
             raise ReplyError(text % str(failure).encode())
         await trio.sleep(min(max(waited, MIN_DELAY_SECONDS), MAX_DELAY_SECONDS))

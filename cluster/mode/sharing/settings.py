@@ -37,6 +37,7 @@ from sentrio.node.engine.command import LOADING, Command, Group
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_ACL
 from sentrio.node.engine.information import Fields, Section
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
 
 if TYPE_CHECKING:
@@ -55,10 +56,6 @@ Recorder = Callable[[list[bytes], Reply], list[SharedEntry]]
 ACKNOWLEDGEMENT_TIMEOUT_MS: Final = 1000
 MAX_VERSIONS: Final = 50_000  # beyond this, those of deleted users are dropped
 CATCHING_UP: Final = Error(b"LOADING Redis is loading the dataset: the cluster's users come first")
-NO_SECRET: Final = (
-    b"ERR The node cannot pass this change on, because it has no password by which the others "
-    b"would know it. Give all nodes the same masterauth."
-)
 REQUIREPASS: Final = DIRECTIVE, b"requirepass"
 DEFAULT_USER: Final = USER, DEFAULT
 KIND_NAMES: Final = {
@@ -153,7 +150,7 @@ class SharedSettings(Component):
         """Run a command's own handler, and publish the change if a router has brought it."""
         is_passed_on = _is_from_router(ctx) and runs_at_one_node(command, argv)
         if is_passed_on and self._cluster.state.others() and not self._keyring.can_send:
-            raise ReplyError(NO_SECRET)
+            raise ReplyError(refusals.CANNOT_SHARE_SETTING)
         is_confirmed = is_passed_on and not (ctx.deny_blocking or ctx.in_exec)
         with self._keyring.retain():
             reply = handler(ctx, argv)

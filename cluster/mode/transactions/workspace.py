@@ -40,6 +40,7 @@ from sentrio.node.engine.offloading import COPY_NS, LIST_NS, offload, offload_el
 from sentrio.node.engine.proxies import CROWDED, TICKET, is_shared
 from sentrio.node.engine.session import GATE_RESTRICTED, Session
 from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM, Database
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import OK, Error, Reply, ReplyError, encode, encode_error
 from sentrio.node.rdb.payload import dump, load
 from sentrio.node.services.clients.connection import WRONG_PASSWORD
@@ -57,11 +58,6 @@ MAX_REPLY_BYTES: Final = 1 << 30  # of one request, unless the connection has a 
 MAX_LOGINS: Final = 1_000  # that are remembered
 OTHER_DATABASES: Final = (b"copy", b"move")  # commands that may use keys of any database
 ALL_KEYS: Final = b"%d" % (1 << 40)  # as the COUNT of a scan
-TOO_LARGE: Final = (
-    b"ERR The request has keys in several slots, and needs more than cluster-transaction-max-bytes "
-    b"(%d) for its commands and for copies of its values. Nothing was changed. Give the keys the "
-    b"same hash tag, or raise that limit."
-)
 NO_DATABASE: Final = b"ERR DB index is out of range"
 NO_LOGIN: Final = b"NOAUTH Authentication required."
 
@@ -219,7 +215,7 @@ class Workspace:
             assert type(command) is Error
             raise _refuse(command.text)
         if is_executed and not self._is_allowed(command, argv):
-            raise _refuse(b"ERR '%b' cannot be a step of a transaction" % command.name)
+            raise _refuse(refusals.NOT_A_STEP % command.name)
         if not command.accepts(len(argv)):
             raise _refuse(wrong_arity(command).text)
         if command.flags & commands.PROTECTED:
@@ -251,7 +247,7 @@ class Workspace:
 
     def _check_size(self, size: int) -> None:
         if size > self.max_bytes:
-            raise _refuse(TOO_LARGE % self.max_bytes)
+            raise _refuse(refusals.TRANSACTION_TOO_LARGE % self.max_bytes)
 
     def _check(self, command: Command, argv: list[bytes]) -> Reply:
         if command.flags & commands.NO_MANDATORY_KEYS:

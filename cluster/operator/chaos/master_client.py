@@ -21,7 +21,7 @@ MIN_REFRESH_INTERVAL_SECONDS: Final = 0.1
 REFUSALS: Final = frozenset(
     (
         *("BUSY", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "MISCONF", "NOAUTH", "NOPERM"),
-        *("NOREPLICAS", "NOSYNCREPLICAS", "OOM", "READONLY", "TRYAGAIN"),
+        *("NOREPLICAS", "NOSYNCREPLICAS", "OOM", "READONLY", "REFUSED", "TRYAGAIN"),
     )
 )
 """The errors which promise that a request has no effect. UNCONFIRMED is not one of them."""

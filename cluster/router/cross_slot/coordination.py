@@ -55,7 +55,9 @@ from sentrio.cluster.router.upstream import (
     UpstreamNode,
 )
 from sentrio.node.engine.command import BLOCKING, Command
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR
+from sentrio.node.protocol.resp import encode_error
 
 if TYPE_CHECKING:
     from sentrio.cluster.router.dispatcher import Dispatcher
@@ -77,7 +79,7 @@ NOT_ATOMIC: Final = (
     b"-CROSSSLOT The request has keys in several slots, and cannot be atomic, because %b. Give the "
     b"keys the same hash tag, or set router-split yes to allow requests that are not atomic.\r\n"
 )
-INTERNAL_ERROR: Final = b"-UNCONFIRMED The router has failed in a transaction: see its log.\r\n"
+INTERNAL_ERROR: Final = encode_error(refusals.COORDINATOR_FAILED)
 
 
 class Coordination:

@@ -34,6 +34,7 @@ from sentrio.cluster.router.keyless import NO_SWAP
 from sentrio.node.engine.arguments import script_key_count
 from sentrio.node.engine.command import MAY_REPLICATE, NOSCRIPT, READONLY, WRITE, Command
 from sentrio.node.lua.conversion import CompileError, Value, make_error, make_value
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import Encoded, Error, ReplyError, Status, encode, encode_error
 from sentrio.node.protocol.slots import key_slot
@@ -60,14 +61,6 @@ MAX_CACHED_SCRIPTS: Final = 1_000
 MAX_CACHED_SCRIPT_BYTES: Final = 32 * 1024 * 1024
 STATUS: Final = 43  # +
 DENIED: Final = b"-NOPERM "
-ABORTED: Final = b"ERR The script's transaction was aborted."
-TOO_SLOW: Final = (
-    b"ERR The script uses keys in several slots, and has locked them for 5 s. Nothing was changed. "
-    b"Make it shorter, or give its keys the same hash tag."
-)
-NO_SETTINGS: Final = (
-    b"ERR A script with keys in several slots cannot call '%b'. Send it on its own."
-)
 NOT_READ_ONLY: Final = b"ERR Can not execute a script with write flag using *_ro command."
 
 Call = tuple[Command, list[bytes], bool]
@@ -149,8 +142,8 @@ class ScriptRunner(Runner):
     def abandon(self) -> None:
         """End the script, if it is still running."""
         while self.run is not None:
-            self.end(ABORTED)
-            self.resume(encode_error(ABORTED))
+            self.end(refusals.SCRIPT_ABORTED)
+            self.resume(encode_error(refusals.SCRIPT_ABORTED))
 
     # In the greenlet.
 
@@ -178,7 +171,7 @@ class ScriptRunner(Runner):
         if command.name == b"swapdb":
             return make_error(NO_SWAP.text)
         if is_setting(command):
-            return make_error(NO_SETTINGS % command.name)
+            return make_error(refusals.SETTING_IN_SCRIPT % command.name)
         if run.read_only and command.flags & (WRITE | MAY_REPLICATE):
             return make_error(b"ERR Write commands are not allowed from read-only scripts.")
         wire: bytes = self._worker.parent.switch((command, argv, True))
@@ -328,9 +321,9 @@ class ScriptPlans:
                         raise
                     reply = refusal.wire
             if execution.is_atomic and self._engine.ended_ns > deadline_ns:
-                runner.end(TOO_SLOW)
+                runner.end(refusals.SCRIPT_TOO_SLOW)
             if execution.is_abandoned():
-                runner.end(ABORTED)
+                runner.end(refusals.SCRIPT_ABORTED)
             if run.stop:
                 raise StepRefused(encode_error(run.stop))
             call = runner.resume(reply)

@@ -17,7 +17,7 @@ from sentrio.node.modules.json.text import TOO_DEEP, deserialize, pack, serializ
 from sentrio.node.modules.json.tree import MAX_DEPTH, Json, measure_depth, measure_memory
 
 MAX_COPIED_BYTES: Final = 16 * 1024 * 1024
-TOO_MANY_COPIES: Final = "ERR The copies of this value would exceed 16 MB. Use a narrower path."
+TOO_MANY_COPIES: Final = "REFUSED The copies of this value would exceed 16 MB. Use a narrower path."
 MAX_SEPARATE_DELETIONS: Final = 64  # each one moves the rest of its array
 
 

@@ -10,7 +10,7 @@ from sentrio.node.modules.json.text import serialize
 from sentrio.node.modules.json.tree import Json
 
 MAX_TEXT_BYTES: Final = 512 * 1024 * 1024
-TOO_LONG: Final = "ERR The formatted reply exceeds 512 MB. Shorten INDENT, NEWLINE or SPACE."
+TOO_LONG: Final = "REFUSED The formatted reply exceeds 512 MB. Shorten INDENT, NEWLINE or SPACE."
 
 
 class Layout(NamedTuple):

@@ -10,8 +10,8 @@ from sentrio.node.module_api import OK, Arguments, Context, Reply, ReplyError
 from sentrio.node.modules.search import declaration
 from sentrio.node.modules.search.budget import Budget
 from sentrio.node.modules.search.catalog import (
-    NO_PERMISSION,
     Catalog,
+    check_rights,
     decode_statements,
     find_index,
     find_indexer,
@@ -51,8 +51,7 @@ async def alter(ctx: Context, name: bytes, args: Arguments) -> Reply:
 
 
 async def _define(ctx: Context, name: bytes, statements: list[list[bytes]]) -> Reply:
-    if not all(map(ctx.may_read, parse_schema(statements).prefixes)):
-        raise ReplyError(NO_PERMISSION)
+    check_rights(ctx, parse_schema(statements))
     await ctx.update_metadata({INDEX_PREFIX + name: msgpack.encode(statements)})
     return OK
 
@@ -62,7 +61,7 @@ async def drop(ctx: Context, name: bytes, option: bytes) -> Reply:
     name = find_index(ctx, name).name
     if option.lower() == b"dd":
         if ctx.db != 0:
-            raise ReplyError("ERR The documents of an index are in database 0: select it")
+            raise ReplyError("REFUSED The documents of an index are in database 0: select it")
         while _UNFINISHED in await ctx.gather(declaration.delete_documents, name):
             await ctx.checkpoint()
     elif option:  # older clients send an empty string
@@ -129,4 +128,4 @@ def refuse_option(option: bytes, value: bytes) -> ReplyError:
     if setting is None:
         return refuse(option)
     remedy = b"CONFIG SET %b %b" % (setting.name.encode(), value)
-    return ReplyError(b"ERR FT.CONFIG SET is not supported: use %b" % remedy)
+    return ReplyError(b"REFUSED FT.CONFIG SET is not supported: use %b" % remedy)

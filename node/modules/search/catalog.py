@@ -17,11 +17,12 @@ from sentrio.node.modules.search.declaration import (
     ALIAS_PREFIX,
     BUILD_TIMEOUT,
     INDEX_PREFIX,
+    INDEXED_DB,
     TIMEOUT,
 )
 from sentrio.node.modules.search.index import Index
 from sentrio.node.modules.search.indexer import Indexer
-from sentrio.node.modules.search.schema import parse_schema
+from sentrio.node.modules.search.schema import Schema, parse_schema
 
 # With more pending keys, indexing keeps pace with the writes, and so slows them down.
 MAX_BACKLOG_KEYS: Final = 1000
@@ -81,7 +82,7 @@ class Catalog(Observer):
             indexer.is_scanning = False
 
     def key_changed(self, db: int, key: bytes) -> None:
-        if db or self._server.is_loading:
+        if db != INDEXED_DB or self._server.is_loading:
             return
         for indexer in self.indexers.values():
             if key.startswith(indexer.index.schema.prefixes):
@@ -93,7 +94,7 @@ class Catalog(Observer):
                 self._start_working()
 
     def database_replaced(self, db: int) -> None:
-        if db == 0:
+        if db == INDEXED_DB:
             for name, old in self.indexers.items():
                 self.indexers[name] = Indexer(self._server, name, old.definition, old.index.schema)
                 self._server.spawn(old.free())
@@ -145,9 +146,14 @@ def find_indexer(ctx: Context, name: bytes) -> Indexer:
     if indexer is None:
         # Redis has used both wordings, and clients look for either.
         raise ReplyError(b"Unknown index name %b: no such index" % name)
-    if not all(map(ctx.may_read, indexer.index.schema.prefixes)):
-        raise ReplyError(NO_PERMISSION)
+    check_rights(ctx, indexer.index.schema)
     return indexer
+
+
+def check_rights(ctx: Context, schema: Schema) -> None:
+    """Raise ReplyError unless the user may read all keys that an index covers."""
+    if not all(ctx.may_read(prefix, INDEXED_DB) for prefix in schema.prefixes):
+        raise ReplyError(NO_PERMISSION)
 
 
 def find_index(ctx: Context, name: bytes) -> Index:

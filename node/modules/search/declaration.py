@@ -32,6 +32,8 @@ else:
 
 module = Module("search", version=80800)
 
+INDEXED_DB: Final = 0  # indexes cover this database, whichever one a client has selected
+
 # The entries of the metadata.
 INDEX_PREFIX: Final = b"index:"
 ALIAS_PREFIX: Final = b"alias:"
@@ -154,7 +156,7 @@ async def delete_alias(ctx: Context, alias: bytes) -> Reply:
 @module.command("ft._list", complexity="O(N) for N indexes", since="2.0.0")
 def list_indexes(ctx: Context) -> Reply:
     """Returns the names of all indexes."""
-    return _list_names(ctx.server)
+    return _list_names(ctx.server) if ctx.may_use_database(INDEXED_DB) else []
 
 
 @module.command("ft.info", complexity="O(1)")

@@ -13,7 +13,7 @@ OUT_OF_BOUNDS: Final = b"Value is outside acceptable bounds"
 
 def refuse(name: bytes) -> ReplyError:
     """Return the error for a command or option that Redis has, and this module does not."""
-    return ReplyError(b"ERR %b is not supported by Sentrio's search module" % name.upper())
+    return ReplyError(b"REFUSED %b is not supported by Sentrio's search module" % name.upper())
 
 
 def reject_argument(option: bytes, reason: bytes) -> ReplyError:

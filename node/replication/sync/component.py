@@ -19,6 +19,7 @@ from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.reply_marks import ACCESS_WRITE
 from sentrio.node.persistence.aof import ON
 from sentrio.node.persistence.aof_writer import ALWAYS
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
 from sentrio.node.replication.sync.availability import MAX_POSTPONEMENT_MS, Availability, SyncState
 from sentrio.node.replication.sync.info import describe
@@ -285,14 +286,14 @@ class SyncReplication(Component):
         machine = self.active_machine
         if not self.may_be_promoted:
             reason = "it is loading." if machine is None else machine.explain_failure(self.now())
-            raise ReplyError(b"ERR Can't promote this node: %b" % reason.encode())
+            raise ReplyError(refusals.CANNOT_PROMOTE % reason.encode())
 
     def check_handover(self) -> None:
         """Raise ReplyError if this master would step down, and no successor could be recorded."""
         machine = self.active_machine
         if machine is not None and not machine.has_quorum(self.now()):
             reason = machine.explain_failure(self.now())
-            raise ReplyError(b"ERR FAILOVER is not possible: %b" % reason.encode())
+            raise ReplyError(refusals.CANNOT_HAND_OVER % reason.encode())
 
     def request_promotion(self, *, is_planned: bool = False) -> bool:
         """Return whether the node may become a master now. If not, try to have that recorded.
@@ -311,7 +312,7 @@ class SyncReplication(Component):
         """Make the node its shard's master whatever it lacks, and reply when that is recorded."""
         machine = self.active_machine
         if machine is None or self._server.loading:
-            raise ReplyError(b"ERR ACCEPT-LOSS needs sync-replication yes, and loaded data.")
+            raise ReplyError(refusals.CANNOT_ACCEPT_LOSS)
         self._server.log.warning(f"An operator accepts the loss of writes to {machine.shard}.")
         with self.event():
             machine.promote(self.now(), accepts_loss=True)
@@ -340,7 +341,7 @@ class SyncReplication(Component):
         for wait, retry in list(self._awaiting_promotion.items()):
             if self.in_sync is None or machine.has_promotion_failed:
                 reason = machine.explain_failure(self.now())
-                blocking.finish(wait, Error(b"ERR Can't promote this node: %b" % reason.encode()))
+                blocking.finish(wait, Error(refusals.CANNOT_PROMOTE % reason.encode()))
             elif retry and wait.session.retry is not None:
                 blocking.cancel(wait)
                 wait.session.retry(retry)

@@ -9,12 +9,10 @@ from __future__ import annotations
 from typing import Final
 
 from sentrio.node.engine.session import Session
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import Error
 
-UNCONFIRMED: Final = Error(
-    b"UNCONFIRMED The request was executed, but has not been replicated in time. It may or may not "
-    b"take effect. Read the data before you repeat it."
-)
+UNCONFIRMED: Final = Error(refusals.NOT_REPLICATED)
 TOO_FEW_REPLICAS: Final = Error(
     b"NOSYNCREPLICAS Fewer replicas are in sync than min-sync-replicas demands. Start a replica, "
     b"or lower the setting."

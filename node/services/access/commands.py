@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.acl.categories import list_categories
-from sentrio.node.acl.user import CHANNEL, COMMAND, DATABASE, KEY, Denial, User
+from sentrio.node.acl.user import User
 from sentrio.node.acl.users import (
     BAD_NAME,
     DEFAULT,
@@ -32,17 +32,16 @@ from sentrio.node.engine.arguments import (
 )
 from sentrio.node.engine.command import Command, Group
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
-from sentrio.node.engine.information import Fields, Section
+from sentrio.node.engine.information import Section
+from sentrio.node.engine.session import GATE_RESTRICTED, Session
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
 from sentrio.node.protocol.words import quote_if_needed
 from sentrio.node.server.process import CannotStart
 from sentrio.node.services.access.log import AclLog
 from sentrio.node.services.clients.connection import Connections
-from sentrio.node.services.clients.description import describe
 from sentrio.node.system.replacement import read_file, replace_file
 
 if TYPE_CHECKING:
-    from sentrio.node.engine.session import GATE_RESTRICTED, Session
     from sentrio.node.server.server import Server
 
 GROUP: Final = Group("server")
@@ -52,9 +51,6 @@ ADMIN: Final = "admin noscript loading stale"
 NON_ADMIN: Final = "noscript loading stale"
 MAX_PASSWORD_BITS: Final = 4096
 DEFAULT_PASSWORD_BITS: Final = 256
-DEFAULT_LOG_COUNT: Final = 10
-
-REASONS: Final = {COMMAND: b"command", KEY: b"key", CHANNEL: b"channel", DATABASE: b"database"}
 
 NO_FILE: Final = (
     b"ERR This Redis instance is not configured to use an ACL file. You may want to specify users "
@@ -100,13 +96,11 @@ class AccessControl(Component):
     def __init__(self, server: Server, connections: Connections) -> None:
         super().__init__(server.engine)
         self.users = server.engine.users
-        self.log = AclLog()
+        self.log = AclLog(server)
         self._config = server.config
-        self._hub = server.hub
-        self._denied = dict.fromkeys((b"auth", b"command", b"key", b"channel"), 0)
         self._connections = connections
-        connections.on_wrong_password.append(self._note_wrong_password)
-        self.users.on_denial.append(self._note_denial)
+        connections.on_wrong_password.append(self.log.note_wrong_password)
+        self.users.on_denial.append(self.log.note_denial)
         server.tls.on_name.append(self._trust_certificate)
         server.config.on_change("acl-pubsub-default", self._configure)
         self._configure()
@@ -195,48 +189,21 @@ class AccessControl(Component):
 
     def sections(self) -> Sequence[Section]:
         """Return the denial counters for INFO stats."""
-        return (Section("Stats", self._collect),)
-
-    def _collect(self) -> Fields:
-        denied = self._denied
-        return [
-            ("acl_access_denied_auth", denied[b"auth"]),
-            ("acl_access_denied_cmd", denied[b"command"]),
-            ("acl_access_denied_key", denied[b"key"]),
-            ("acl_access_denied_channel", denied[b"channel"]),
-        ]
+        return (Section("Stats", self.log.collect),)
 
     def reset_statistics(self) -> None:
         """Reset the counters."""
-        self._denied = dict.fromkeys(self._denied, 0)
+        self.log.reset_counts()
 
     def idle_time(self) -> float:
         """Return the maximum, because there is no periodic work."""
         return MAX_IDLE_SECONDS
-
-    # The log.
-
-    def _note_denial(self, session: Session, denial: Denial, context: bytes) -> None:
-        self._note(session, REASONS[denial.kind], context, denial.subject, session.user.name)
-
-    def _note_wrong_password(self, session: Session, name: bytes, command: bytes) -> None:
-        context = b"multi" if session.in_exec else b"toplevel"
-        self._note(session, b"auth", context, command, name)
 
     def _trust_certificate(self, session: Session, name: bytes) -> None:
         """Log in a client as the user that its certificate names, if there is one."""
         user = self.users.find(name)
         if user is not None and user.enabled:
             self._connections.log_in(session, user)
-
-    def _note(
-        self, session: Session, reason: bytes, context: bytes, subject: bytes, name: bytes
-    ) -> None:
-        if reason in self._denied:
-            self._denied[reason] += 1
-        client = describe(session.caller or session, self._hub)
-        max_entries = self._config.integer("acllog-max-len")
-        self.log.add((reason, context, subject, name), session.now, client, max_entries)
 
     # Changes.
 
@@ -475,15 +442,7 @@ class AccessControl(Component):
     )
     def show_log(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the newest entries."""
-        if len(argv) > 3:
-            raise subcommand_error(argv)
-        count = DEFAULT_LOG_COUNT
-        if len(argv) == 3:
-            if argv[2].lower() == b"reset":
-                self.log.entries.clear()
-                return OK
-            count = integer(argv[2])
-        return [entry.describe(ctx.now) for entry in self.log.entries[: max(count, 0)]]
+        return self.log.execute(ctx, argv)
 
     @GROUP.command(
         "acl|save",

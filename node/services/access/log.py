@@ -5,14 +5,34 @@ Identical events within a minute share one entry, as in ``addACLLogEntry`` (acl.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from sentrio.node.protocol.resp import Map, Reply
+from sentrio.node.acl.user import CHANNEL, COMMAND, DATABASE, KEY, Denial
+from sentrio.node.engine.arguments import integer, subcommand_error
+from sentrio.node.protocol.resp import OK, Map, Reply
+from sentrio.node.services.clients.description import describe
+
+if TYPE_CHECKING:
+    from sentrio.node.engine.information import Fields
+    from sentrio.node.engine.session import Session
+    from sentrio.node.server.server import Server
 
 # An event is merged into an identical entry that is this recent, and among this many newest
 # entries.
 MERGE_WINDOW_MS: Final = 60_000
 MAX_MERGE_CANDIDATES: Final = 10
+# Longer keys and names are cut off. A user without any rights chooses them, and the log outlasts
+# the connection.
+MAX_FIELD_BYTES: Final = 4096
+DEFAULT_LOG_COUNT: Final = 10
+
+REASONS: Final = {COMMAND: b"command", KEY: b"key", CHANNEL: b"channel", DATABASE: b"database"}
+COUNTERS: Final = {
+    b"auth": "acl_access_denied_auth",
+    b"command": "acl_access_denied_cmd",
+    b"key": "acl_access_denied_key",
+    b"channel": "acl_access_denied_channel",
+}
 
 
 class AclLogEntry:
@@ -48,14 +68,53 @@ class AclLogEntry:
 
 
 class AclLog:
-    """The entries, the newest first."""
+    """The entries, the newest first, and how often each reason has occurred."""
 
-    def __init__(self) -> None:
+    def __init__(self, server: Server) -> None:
         self.entries: list[AclLogEntry] = []
         self._next = 0  # the ID of the next entry
+        self._counts = dict.fromkeys(COUNTERS, 0)
+        self._config = server.config
+        self._hub = server.hub
 
-    def add(self, identity: tuple[bytes, ...], now: int, client: bytes, max_entries: int) -> None:
-        """Add an event, and keep at most ``max_entries`` entries."""
+    def note_denial(self, session: Session, denial: Denial, context: bytes) -> None:
+        """Log that a client's user lacks a right."""
+        self._note(session, REASONS[denial.kind], context, denial.subject, session.user.name)
+
+    def note_wrong_password(self, session: Session, name: bytes, command: bytes) -> None:
+        """Log that AUTH or HELLO has failed."""
+        self._note(session, b"auth", b"multi" if session.in_exec else b"toplevel", command, name)
+
+    def _note(
+        self, session: Session, reason: bytes, context: bytes, subject: bytes, name: bytes
+    ) -> None:
+        if reason in self._counts:
+            self._counts[reason] += 1
+        client = describe(session.caller or session, self._hub)[:MAX_FIELD_BYTES]
+        identity = (reason, context, subject[:MAX_FIELD_BYTES], name[:MAX_FIELD_BYTES])
+        self._add(identity, session.now, client)
+
+    def collect(self) -> Fields:
+        """Return the counters for INFO stats."""
+        return [(field, self._counts[reason]) for reason, field in COUNTERS.items()]
+
+    def reset_counts(self) -> None:
+        """Reset the counters (CONFIG RESETSTAT)."""
+        self._counts = dict.fromkeys(COUNTERS, 0)
+
+    def execute(self, session: Session, argv: list[bytes]) -> Reply:
+        """Return the newest entries, or remove all (ACL LOG). Raises ReplyError."""
+        if len(argv) > 3:
+            raise subcommand_error(argv)
+        count = DEFAULT_LOG_COUNT
+        if len(argv) == 3:
+            if argv[2].lower() == b"reset":
+                self.entries.clear()
+                return OK
+            count = integer(argv[2])
+        return [entry.describe(session.now) for entry in self.entries[: max(count, 0)]]
+
+    def _add(self, identity: tuple[bytes, ...], now: int, client: bytes) -> None:
         for index, entry in enumerate(self.entries[:MAX_MERGE_CANDIDATES]):
             if entry.identity == identity and now - entry.updated <= MERGE_WINDOW_MS:
                 entry.count += 1
@@ -65,4 +124,4 @@ class AclLog:
                 return
         self.entries.insert(0, AclLogEntry(self._next, identity, now, client))
         self._next += 1
-        del self.entries[max_entries:]
+        del self.entries[self._config.integer("acllog-max-len") :]

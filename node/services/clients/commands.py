@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.engine.arguments import SYNTAX_ERROR, cut_at_nul, integer, subcommand_error
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
-from sentrio.node.engine.proxies import RESERVED_NAME, is_internal_name
+from sentrio.node.engine.proxies import is_internal_name
 from sentrio.node.engine.session import (
     GATE_NO_TOUCH,
     GATE_REPLY,
@@ -20,6 +20,7 @@ from sentrio.node.engine.session import (
     REPLY_SKIP_NEXT,
     Session,
 )
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError, Status, Verbatim
 from sentrio.node.services.clients.connection import BAD_NAME, is_valid_name, set_client_name
@@ -223,7 +224,7 @@ class Clients(Component):
         if not is_valid_name(argv[2]):
             raise ReplyError(b"ERR " + BAD_NAME)
         if ctx.is_routed and is_internal_name(argv[2]):
-            raise ReplyError(RESERVED_NAME)
+            raise ReplyError(refusals.RESERVED_NAME)
         set_client_name(self.hub, ctx, argv[2])
         return OK
 

@@ -12,7 +12,7 @@ from sentrio.node.engine.arguments import REDACTED, SYNTAX_ERROR, arity_error, c
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.cursor import ArgumentCursor
-from sentrio.node.engine.proxies import RESERVED_NAME, ROUTER_NAME, SENTINEL_NAME, is_internal_name
+from sentrio.node.engine.proxies import ROUTER_NAME, is_internal_name, is_sentinel
 from sentrio.node.engine.session import (
     CLASS_REPLICA,
     GATE_NO_TOUCH,
@@ -24,6 +24,7 @@ from sentrio.node.engine.session import (
     REPLY_ON,
     Session,
 )
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import (
     OK,
     PONG,
@@ -101,7 +102,7 @@ def set_client_name(hub: Hub, session: Session, name: bytes) -> None:
     The hub serves sentinels first under high load, because a sentinel considers a slow server down.
     """
     session.info.name = name
-    hub.prefer(session, SENTINEL_NAME.fullmatch(name) is not None)
+    hub.prefer(session, is_sentinel(session))
 
 
 class Connections(Component):
@@ -271,7 +272,7 @@ class Connections(Component):
                 raise ReplyError(b"ERR Syntax error in HELLO option '%b'" % shown)
         if name is not None and ctx.is_routed and is_internal_name(name):
             if not is_proxy or name != ROUTER_NAME or ctx.gate & GATE_SUBSCRIBED:
-                raise ReplyError(RESERVED_NAME)
+                raise ReplyError(refusals.RESERVED_NAME)
         if credentials is not None:
             self.authenticate(ctx, *credentials, argv[0])
         if not ctx.authenticated and not self._users.default.is_open:

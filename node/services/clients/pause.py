@@ -19,12 +19,12 @@ from sentrio.node.engine.arguments import subcommand_error
 from sentrio.node.engine.command import MAY_REPLICATE, WRITE, Command, Group
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_PAUSE
+from sentrio.node.engine.proxies import HELLO_CHANNEL
 from sentrio.node.engine.session import GATE_NO_KEYSPACE, Session
 from sentrio.node.keyspace.database import CLIENTS_PAUSED
 from sentrio.node.protocol.number import MAX_INTEGER, parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
 from sentrio.node.services.clients.commands import ADMIN_FLAGS
-from sentrio.node.services.pubsub import HELLO_CHANNEL
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server

@@ -125,7 +125,7 @@ def _may_follow(ctx: Session, argv: list[bytes]) -> bool:
     """Return whether the client may read all keys, as BY and GET patterns require."""
     if not ctx.gate & GATE_RESTRICTED or ctx.running is None:
         return True
-    return ctx.user.allows_all_keys(ctx.running, argv)
+    return ctx.user.allows_all_keys(ctx.running, argv, ctx.db.index)
 
 
 def _parse_weight(text: bytes) -> float:

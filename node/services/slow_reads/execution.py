@@ -11,6 +11,7 @@ from sentrio.node.engine.meter import OVERSIZED, estimate_size, is_oversized
 from sentrio.node.engine.offloading import BATCH_BYTES, ITEMS_PER_BATCH, UNKNOWN_COUNT, BatchedArray
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import READ_OFFLOADED
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import CRLF, Map, Reply, ReplyError, SetReply, encode
 
 MAX_TRACE_CHARACTERS: Final = 2000
@@ -67,7 +68,7 @@ def execute(
     except OSError:
         raise
     except Exception:
-        error = b"ERR internal error in '%b', see the server's log" % command.name
+        error = refusals.INTERNAL_ERROR % command.name
         trace = traceback.format_exc()[-MAX_TRACE_CHARACTERS:]
     finally:
         offloading.is_child = False

@@ -20,15 +20,13 @@ from sentrio.node.engine.meter import OVERSIZED
 from sentrio.node.engine.offloading import STREAMED
 from sentrio.node.engine.proxies import CANCELLED
 from sentrio.node.engine.session import Session
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply, encode
 from sentrio.node.server.connection import Connection
 from sentrio.node.services.slow_reads.child import ReadChild
 from sentrio.node.services.slow_reads.execution import Report
 
-CHILD_DIED: Final = Error(
-    b"ERR The process that executed this slow read has died, probably for lack of memory. Read "
-    b"the data in parts, with SCAN or a smaller range."
-)
+CHILD_DIED: Final = Error(refusals.SLOW_READ_DIED)
 
 
 def take_report(engine: Engine, command: Command, child: ReadChild) -> Report | None:

@@ -141,7 +141,7 @@ def test_a_value_that_cannot_be_saved_keeps_its_old_content(pair: Pair) -> None:
     pair.run("FLUSHALL")
     pair.run("PROBE.BY-VALUE", "a", "b", "set")
     before = pair.master("DUMP", "a")
-    error = Error(b"ERR internal error in 'probe.by-value', see the server's log")
+    error = Error(b"NOREPLY internal error in 'probe.by-value', see the server's log")
     assert pair.run("PROBE.BY-VALUE", "a", "b", "edit", "poison") == error
     assert pair.master("DUMP", "a") == before
 

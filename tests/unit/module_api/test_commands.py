@@ -185,8 +185,9 @@ def test_invalid_declarations(function: Callable[..., object], error: str) -> No
 
 
 def test_a_missing_package_names_the_remedy() -> None:
-    with pytest.raises(ReplyError, match=r"-m pip install no_such_package$"):
+    with pytest.raises(ReplyError, match="REFUSED") as raised:
         lazy_import("no_such_package").run()
+    assert raised.value.text.endswith(b"-m pip install no_such_package")
 
 
 @pytest.mark.parametrize(("path", "max_lines"), [(LIMITER, 15), (TALLY, 40)])

@@ -8,8 +8,8 @@ import pytest
 
 from sentrio.node.engine.component import find_component
 from sentrio.node.persistence.aof import OFF, ON, AppendOnlyFile
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import encode_request
-from sentrio.node.replication.master_side import DIVERGED
 from tests.unit.replication.pairs import Node, Pair, wait_until, write
 from tests.wire import OK, Error
 
@@ -35,10 +35,10 @@ async def test_a_replica_that_has_missed_a_write_does_not_take_over(pair: Pair) 
         master_side = master.replication.master_side
         master_side.feed(encode_request([b"NEWCOMMAND"]))
         await wait_until(lambda: master_side.replicas[0].has_diverged)
-        assert master.call("FAILOVER") == Error(DIVERGED)
+        assert master.call("FAILOVER") == Error(refusals.REPLICA_DIVERGED)
         # What a master of Redis would send.
         request = ("PSYNC", replica.replication.history.id, 1, "FAILOVER")
-        assert replica.call(*request) == Error(DIVERGED)
+        assert replica.call(*request) == Error(refusals.REPLICA_DIVERGED)
 
 
 @pytest.mark.parametrize("disk", ["snapshot", "log"])

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from sentrio.node.engine.proxies import HELLO_CHANNEL
 from sentrio.node.replication import restart
 from sentrio.node.replication.claim import BEHIND, FOREIGN, Claim, parse_claim
 from sentrio.node.replication.history import Position
-from sentrio.node.services.pubsub import HELLO_CHANNEL
 from tests.faulty import FaultyFiles
 from tests.inprocess import LocalServer
 from tests.unit.replication.pairs import Pair, wait_until, write

@@ -105,7 +105,7 @@ def _take_input_format(args: Arguments) -> None:
     args.expect(b"format")
     name = args.take()
     if name == b"BSON":
-        raise ReplyError("ERR FORMAT BSON is not supported. Send the value as JSON.")
+        raise ReplyError("REFUSED FORMAT BSON is not supported. Send the value as JSON.")
     if name not in (b"JSON", b"STRING"):
         raise ReplyError("ERR wrong format")
 

@@ -11,7 +11,7 @@ re2: Final = lazy_import("re2")
 
 MAX_PATTERN_LENGTH: Final = 4096
 MAX_PROGRAM_BYTES: Final = 1024 * 1024
-TOO_LARGE: Final = "ERR The regular expression is too large. Simplify it."
+TOO_LARGE: Final = "REFUSED The regular expression is too large. Simplify it."
 COMPILATION_STEPS: Final = 50
 # At worst, RE2 executes each instruction of its program for each character.
 INSTRUCTIONS_PER_STEP: Final = 512

@@ -56,7 +56,7 @@ JSON.SET k $.a[3] 1                   -> -ERR array index out of range
 JSON.SET no $.a 1                     -> -ERR new objects must be created at the root
 JSON.SET k $ {a}                      -> -key must be a string at line 1 column 2
 JSON.SET k $ 1e999                    -> -number out of range at line 1 column 5
-JSON.SET k $ 1 FORMAT BSON            -> -ERR FORMAT BSON is not supported. Send the value as JSON.
+JSON.SET k $ 1 FORMAT BSON            -> -REFUSED FORMAT BSON is not supported. Send the value as JSON.
 JSON.SET k $..* []                    -> +OK
 JSON.ARRAPPEND k n 1                  -> 1
 JSON.GET k                            -> '{"n":[1],"s":[],"b":[],"a":[],"o":[],"new":[]}'

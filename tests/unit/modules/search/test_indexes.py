@@ -260,3 +260,19 @@ def test_a_timeout_ends_the_work_on_one_document(
     milliseconds = count()
     monkeypatch.setattr(Server, "monotonic", lambda _: next(milliseconds) / 1000)
     assert "Timeout limit" in repr(client("FT.SEARCH", "texts", f'"{"aa bb " * 20}bb"'))
+
+
+@pytest.mark.parametrize("rules", ["db=1 ~* +@all", "db=1 ~* +@all (db=0 ~other:* +@all)"])
+def test_indexes_follow_the_rules_for_database_0(client: LocalClient, rules: str) -> None:
+    fill(client, 1)
+    assert run(client, "FT.ALIASADD alias i") == OK
+    assert run(client, f"ACL SETUSER u on nopass {rules}") == OK
+    assert client("AUTH", "u", "") == client("SELECT", 1) == OK
+    lines = [
+        *("FT.SEARCH i *", "FT.AGGREGATE alias *", "FT.INFO i", "FT.TAGVALS i t", "FT.DROPINDEX i"),
+        *("FT.EXPLAIN i *", "FT.EXPLAINCLI i *", "FT.CURSOR READ i 1", "FT.CURSOR DEL i 1"),
+        *("FT.ALTER i SCHEMA ADD n TAG", "FT.ALIASADD b i", "FT.ALIASUPDATE b i"),
+        *("FT.ALIASDEL alias", "FT.HYBRID i SEARCH * VSIM @v $v PARAMS 2 v x"),
+    ]
+    assert [line for line in lines if "NOPERM" not in repr(run(client, line))] == []
+    assert client("FT._LIST") == ([b"i"] if "db=0" in rules else [])

@@ -1,0 +1,215 @@
+"""The errors that a client gets from Sentrio where a single Redis would have executed its request.
+
+Applications are not written for these errors, so their client libraries must raise them. ``ERR`` is
+not enough: phpredis turns it into ``false``, and Laravel then reports a job as queued. The first
+word of an error also decides whether a library sends the request again. No library knows the three
+words below, so each raises the error and sends nothing.
+
+REFUSED      The command has changed nothing. A script or a module keeps its earlier changes.
+UNCONFIRMED  The command may or may not take effect, because a node or a connection has failed.
+NOREPLY      The command has run, perhaps only in part. Its changes stay, but it has no reply.
+
+A request that has changed nothing, and that can succeed later or at another node, gets one of
+Redis's own words for that instead, such as CLUSTERDOWN, on which libraries do send it again.
+
+Texts with ``%`` are templates. `docs/reference/errors.md` describes the words for users.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+REFUSED: Final = b"REFUSED "
+UNCONFIRMED: Final = b"UNCONFIRMED "
+NOREPLY: Final = b"NOREPLY "
+
+
+# Any server.
+
+INTERNAL_ERROR: Final = b"NOREPLY internal error in '%b', see the server's log"
+REPLY_OVER_NODE_LIMIT: Final = (
+    b"NOREPLY The command was executed, but its reply exceeds the node's "
+    b"client-output-buffer-limit or maxmemory-clients"
+)
+REPLY_TOO_LARGE_FOR_SCRIPT: Final = (
+    b"NOREPLY The command was executed, but its reply is too large for a script"
+)
+SERVER_EXITS: Final = b"NOREPLY The server exits."
+NO_SCRIPT_DEBUGGER: Final = b"REFUSED SCRIPT DEBUG is not supported: use redis.log() in the script"
+SLOW_READ_CANCELLED: Final = (
+    b"REFUSED The slow read was cancelled, because the client has closed its side of the "
+    b"connection. Keep that open until the reply has arrived."
+)
+SLOW_READ_DIED: Final = (
+    b"REFUSED The process that executed this slow read has died, probably for lack of memory. Read "
+    b"the data in parts, with SCAN or a smaller range."
+)
+
+# Replication.
+
+NOT_REPLICATED: Final = (
+    b"UNCONFIRMED The request was executed, but has not been replicated in time. It may or may not "
+    b"take effect. Read the data before you repeat it."
+)
+MIGRATE_IN_TRANSACTION: Final = (
+    b"REFUSED With sync-replication, keys of a migrating slot cannot be moved by a transaction or "
+    b"a script. Send MIGRATE by itself."
+)
+NO_SUCCESSOR: Final = b"REFUSED FAILOVER requires a replica that is in the in-sync set."
+CANNOT_HAND_OVER: Final = b"REFUSED FAILOVER is not possible: %b"
+CANNOT_PROMOTE: Final = b"REFUSED Can't promote this node: %b"
+CANNOT_ACCEPT_LOSS: Final = b"REFUSED ACCEPT-LOSS needs sync-replication yes, and loaded data."
+REPLICA_DIVERGED: Final = (
+    b"REFUSED Commands of the master have failed on the replica, so its data differ. Its log names "
+    b"them. It needs a full resync before it can be promoted."
+)
+REPLICA_WITHOUT_DATA: Final = (
+    b"REFUSED This replica has not received its master's data. Its log says why. To promote it and "
+    b"lose them, use CLUSTER FAILOVER TAKEOVER."
+)
+
+# Modules, including search.
+
+INTERRUPTED: Final = b"UNCONFIRMED The command was interrupted, and may have taken effect: %b"
+MODULE_KEY_NOT_SERVED: Final = b"REFUSED '%b' uses a key that this node cannot serve now: %b"
+MODULE_CALL_ACROSS_SLOTS: Final = (
+    b"REFUSED '%b' cannot call '%b' in a request that spans several slots. Give all keys the same "
+    b"hash tag."
+)
+METADATA_TOO_LARGE: Final = (
+    b"REFUSED The metadata of modules would exceed 4 MB. Drop unused definitions."
+)
+NEEDS_ALL_SHARDS: Final = (
+    b"REFUSED '%b' needs all shards of the cluster, so it cannot be part of a transaction or a "
+    b"script. Send it by itself."
+)
+MISSING_PACKAGE: Final = b"REFUSED The server lacks the Python package '%b'. Install it: %b"
+SHARD_LACKS_MODULE: Final = (
+    b"REFUSED A shard lacks the module %b or its function %b. Load it on all nodes."
+)
+SHARD_IS_FOREIGN: Final = (
+    b"REFUSED The command needs all shards, but the master %b is no Sentrio node. Fail over to "
+    b"one, or move its slots."
+)
+SHARD_DENIES_LOGIN: Final = (
+    b"REFUSED The command needs all shards, but the master %b does not accept this node's login. "
+    b"Set masteruser and masterauth to a user with all rights."
+)
+
+# Requests with keys in several slots.
+
+TRANSACTION_TOO_LARGE: Final = (
+    b"REFUSED The request has keys in several slots, and needs more than "
+    b"cluster-transaction-max-bytes (%d) for its commands and for copies of its values. Nothing "
+    b"was changed. Give the keys the same hash tag, or raise that limit."
+)
+NOT_A_STEP: Final = b"REFUSED '%b' cannot be a step of a transaction"
+DECISION_LOST: Final = (
+    b"UNCONFIRMED The reply of the shard that decides the transaction was lost. All of it takes "
+    b"effect, or none."
+)
+COMMIT_INCOMPLETE: Final = (
+    b"UNCONFIRMED The transaction was committed, but a shard has not confirmed its part. It "
+    b"completes that when it can."
+)
+COORDINATOR_FAILED: Final = b"UNCONFIRMED The router has failed in a transaction: see its log."
+SCRIPT_ABORTED: Final = b"REFUSED The script's transaction was aborted."
+SCRIPT_TOO_SLOW: Final = (
+    b"REFUSED The script uses keys in several slots, and has locked them for 5 s. Nothing was "
+    b"changed. Make it shorter, or give its keys the same hash tag."
+)
+SETTING_IN_SCRIPT: Final = (
+    b"REFUSED A script with keys in several slots cannot call '%b'. Send it on its own."
+)
+SCRIPT_NEEDS_ALL_SHARDS: Final = (
+    b"REFUSED Script attempted to use the keys of all shards, but runs at one node. Call it "
+    b"without keys, so that the router runs it, or begin the pattern of KEYS or SCAN with the hash "
+    b"tag of its keys."
+)
+SCRIPT_KEY_LOCKED: Final = (
+    b"REFUSED Script attempted to access an undeclared key in another slot, which a transaction "
+    b"has locked. Declare the key, or give all keys the same hash tag."
+)
+
+# The router.
+
+CONNECTION_LOST: Final = (
+    b"UNCONFIRMED Connection to the node was lost before its reply. The command may have been "
+    b"executed, so it was not sent again. Read the data before you repeat it."
+)
+WAIT_LOST_MASTER: Final = (
+    b"UNCONFIRMED The connection to a master was lost, or the master was replaced, after it had "
+    b"acknowledged writes of this client. Whether replicas have them is unknown."
+)
+OVERTAKEN: Final = (
+    b"REFUSED The node refused the command for a moment, and executed a later one for the same "
+    b"key. To keep their order, it was not sent again."
+)
+RUNAWAY_SCRIPT: Final = (
+    b"REFUSED The script ran for longer than busy-reply-threshold, and its master was replaced. "
+    b"Its changes were discarded, and it was not sent again. Shorten it, or raise that threshold."
+)
+TOO_MANY_SLOW_READS: Final = (
+    b"REFUSED Other slow reads have kept the node busy for router-timeout. Send fewer at a time, "
+    b"or raise slow-read-max-children."
+)
+CONNECTION_KEEPS_CLOSING: Final = (
+    b"REFUSED The node has closed the connection several times instead of replying. The request or "
+    b"its reply may exceed a limit of the node: see its log."
+)
+REPLY_OVER_CLIENT_LIMIT: Final = b"NOREPLY The reply exceeds the client's limit"
+MULTI_REVOKED: Final = (
+    b"NOREPLY The user has just lost the right to MULTI, so the commands of this transaction were "
+    b"executed one by one."
+)
+ROUTER_LOGIN_DENIED: Final = (
+    b"REFUSED The nodes do not accept the router's own login, see its log. Give it their password "
+    b"with requirepass, or a user with masteruser and masterauth."
+)
+RULES_UNREADABLE: Final = (
+    b"REFUSED The router cannot read this user's rights. Give its masteruser +acl|getuser. The "
+    b"node has replied: %b"
+)
+NODE_IS_FULL: Final = (
+    b"REFUSED A node has reached its maxclients, and accepts no connection from the router. Raise "
+    b"that limit."
+)
+ROUTER_LACKS_DATABASE: Final = (
+    b"REFUSED DB index is out of range: the router has %d databases. Start it with as many as the "
+    b"nodes have (--databases)."
+)
+NODES_LACK_DATABASES: Final = (
+    b"REFUSED SELECT is not allowed in cluster mode. The nodes have one database: start them with "
+    b"cluster-databases 16, which Redis lacks."
+)
+CONCERNS_ONE_NODE: Final = (
+    b"REFUSED '%b' concerns one node, and a router does not pass it on. Send it to the node's own "
+    b"port."
+)
+NO_SWAPDB: Final = (
+    b"REFUSED SWAPDB cannot swap the databases of all shards at once. Let the clients SELECT the "
+    b"other database instead, or move keys with MOVE."
+)
+ROUTER_NOT_CONFIGURABLE: Final = (
+    b"REFUSED CONFIG SET reaches only the nodes, and the directives router-* are each router's "
+    b"own. Restart the router with them."
+)
+CANNOT_SHARE_SETTING: Final = (
+    b"REFUSED The node cannot pass this change on, because it has no password by which the others "
+    b"would know it. Give all nodes the same masterauth."
+)
+PAUSE_ALL_AT_NODE: Final = (
+    b"REFUSED CLIENT PAUSE ALL at a router-port would pause the node for its sentinels, too. Use "
+    b"CLIENT PAUSE with WRITE, or `sentrio router`."
+)
+TRACKING_NEEDS_RESP3: Final = (
+    b"REFUSED Client tracking can be enabled only in RESP3 mode or when REDIRECT is used"
+)
+UNKNOWN_PATTERNS: Final = (
+    b"REFUSED Several masters have patterns, and those of Redis and Valkey do not tell which. Send "
+    b"PUBSUB NUMPAT to each node's own port."
+)
+RESERVED_NAME: Final = (
+    b"REFUSED This client name is reserved for the connections of routers and sentinels, which "
+    b"CLIENT LIST leaves out. Connect with another name."
+)
