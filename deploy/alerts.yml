@@ -17,8 +17,9 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} reports that its cluster is down"
 
+      # Without a majority of the masters, slots stay in PFAIL and never reach FAIL.
       - alert: SlotsFailing
-        expr: redis_cluster_slots_fail > 0
+        expr: redis_cluster_slots_fail + redis_cluster_slots_pfail > 0
         for: 1m
         labels: {severity: critical}
         annotations:

@@ -9,6 +9,10 @@ is removed. A master with slots keeps it for a while first, so that a replica ca
 A node whose address another node has taken fails in the same way, unless it reports a new address
 in time. (In Redis it never does.)
 
+A node that reaches only a minority of the masters stops serving, because the majority may have
+replaced it. With synchronous replication, the shard's record already keeps a replaced master from
+answering. Such a shard therefore serves without the others, unless full coverage is required.
+
 (``markNodeAsFailingIfNeeded``, ``clearNodeFailureIfNeeded``, ``clusterUpdateState``.)
 """
 
@@ -17,6 +21,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine import message
+from sentrio.cluster.machine.shard_slots import Membership
 from sentrio.cluster.machine.state import FAIL, PFAIL, ClusterNode
 from sentrio.node.protocol.slots import SLOTS
 
@@ -184,20 +189,37 @@ class FailureDetector:
         up = True
         if settings.require_full_coverage:
             up = state.assigned == SLOTS and not self._failed_owners
-        if self._reachable < state.size // 2 + 1:
+        needs_majority = self._needs_majority()
+        is_cut_off = needs_majority and not self.has_majority
+        if is_cut_off:
             up = False
             self._minority_at = now
         if machine.driver.is_withholding_data():
             up = False
         if up == state.up:
             return
-        if up and state.myself.is_master:
-            if self._is_rejoining:
-                return
+        if up and state.myself.is_master and needs_majority and self._is_rejoining:
+            return
         machine.log("notice", f"Cluster state changed: {'ok' if up else 'fail'}")
-        if not up and self._reachable < state.size // 2 + 1:
+        if is_cut_off:
             machine.log("notice", "Cluster is currently down: I am part of a minority partition.")
         state.up = up
+
+    @property
+    def has_majority(self) -> bool:
+        """Whether this node reaches a majority of the masters with slots."""
+        return self._reachable >= self._state.size // 2 + 1
+
+    def _needs_majority(self) -> bool:
+        """Return whether this node must stop serving while it reaches only a minority."""
+        membership = self._machine.shard.driver.membership()
+        if self._settings.require_full_coverage or membership is Membership.NONE:
+            return True
+        myself = self._state.myself
+        if myself.is_master:
+            return membership is not Membership.MASTER
+        # The data of a replica that has lost its master would become more and more outdated.
+        return myself.master is None or bool(myself.master.flags & (FAIL | PFAIL))
 
     @property
     def _is_rejoining(self) -> bool:
@@ -208,7 +230,9 @@ class FailureDetector:
     @property
     def may_be_replaced(self) -> bool:
         """Whether a replica may have taken over this master's slots without its knowledge."""
-        return bool(self._state.myself.slot_count) and not self._state.up and self._is_rejoining
+        if not self._state.myself.slot_count:
+            return False
+        return not self.has_majority if self._state.up else self._is_rejoining
 
     @property
     def may_lack_data(self) -> bool:

@@ -212,6 +212,7 @@ class ShardSlots:
         self._gains += 1
         self._claimants.clear()
         self._machine.slot_moves.leave_to_successor()
+        self._machine.recheck_state()
 
     def record(self) -> None:
         """Log what has changed since the last entry."""

@@ -664,7 +664,8 @@ class SlotMoves:
         target = self._state.find(move.target)
         if self._machine.shard.is_frozen:
             return
-        if target is None or (target.flags & (FAIL | PFAIL) and self._state.up):
+        reaches_majority = self._state.up and self._machine.failures.has_majority
+        if target is None or (target.flags & (FAIL | PFAIL) and reaches_majority):
             self.keep_slots(move, NOT_CLAIMED)
         elif not move.probed_at:
             if target.link is not None and target.link.open:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -151,14 +151,17 @@ class Discovery:
                 self._refresh_requested = trio.Event()
 
     async def _refresh(self) -> None:
-        """Ask one node after the other until one answers that belongs to a healthy cluster."""
+        """Ask one node after the other until one answers that belongs to a healthy majority.
+
+        If there is no such node, use the view that knows the latest promotions and slot moves.
+        """
         for target in self._seeds:
             self.find_probe(target)
-        fallback_view: tuple[UpstreamNode, View, Reply] | None = None
+        fallbacks: list[tuple[UpstreamNode, View, Reply]] = []
         is_denied = False
         for probe in sorted(self._probes.values(), key=lambda probe: probe.target.silent_since_ns):
             target = probe.target
-            if target.silent_since_ns and fallback_view is not None:
+            if target.silent_since_ns and fallbacks:
                 break
             if self._probes.get(target) is not probe:
                 continue  # the credentials have changed
@@ -171,15 +174,15 @@ class Discovery:
                     await self._check_auth(probe)
             else:
                 await self._check_auth(probe)
-                if is_healthy:
+                if is_healthy and view.has_majority():
                     self._apply_view(target, view, slots)
                     return
-                # A node in a minority partition may have a stale view.
-                fallback_view = fallback_view or (target, view, slots)
+                fallbacks.append((target, view, slots))
             if target in self._probes:
                 self._probes[target] = self._probes.pop(target)  # all others are asked before it
-        if fallback_view is not None:
-            self._apply_view(*fallback_view)
+        if fallbacks:
+            answering = {view.own.id for _, view, _ in fallbacks}
+            self._apply_view(*max(fallbacks, key=lambda each: _sum_epochs(each[1])), answering)
         else:
             self._dispatcher.refusal = NO_ACCESS if is_denied else b""
             self.refresh_soon()
@@ -248,8 +251,14 @@ class Discovery:
         if not probe.is_busy:
             probe.close()
 
-    def _apply_view(self, asked: UpstreamNode, view: View, reply: Reply) -> None:
-        """Apply a node's replies to CLUSTER NODES and CLUSTER SLOTS."""
+    def _apply_view(
+        self, asked: UpstreamNode, view: View, reply: Reply, answering: Collection[str] = ()
+    ) -> None:
+        """Apply a node's replies to CLUSTER NODES and CLUSTER SLOTS.
+
+        A minority of the masters cannot declare a node failed. In its view, a suspected node counts
+        as failed unless it is among ``answering``, the IDs of the nodes that the router reaches.
+        """
         dispatcher = self._dispatcher
         lines = self._lines = list(view.lines.values())
         masters = {line.id for line in lines if line.slots}
@@ -257,6 +266,8 @@ class Discovery:
             self._masters = masters
             self._members = masters | {line.id for line in lines if line.master in masters}
         failed = {line.id for line in lines if "fail" in line.flags}
+        if not view.has_majority():
+            failed |= {line.id for line in lines if line.is_failing and line.id not in answering}
         host = dispatcher.engine.cluster
         owners: list[UpstreamNode | None] = [None] * SLOTS
         found: dict[str, UpstreamNode] = {}  # by ID
@@ -273,7 +284,7 @@ class Discovery:
                     owners[first : last + 1] = [target] * (last + 1 - first)
                     if host is not None and address.node_id == host.node_id:
                         dispatcher.myself = target
-        unlisted = self._find_unlisted(asked, view, found)
+        unlisted = self._find_unlisted(asked, view, found, failed)
         dispatcher.slotless_masters = {
             target: dispatcher.slotless_masters.get(target, False)
             for target, line in sorted(unlisted.items(), key=lambda item: item[1].id)
@@ -293,7 +304,7 @@ class Discovery:
             self._log.notice(f"The cluster has {len(owning - {None})} masters with slots")
 
     def _find_unlisted(
-        self, asked: UpstreamNode, view: View, found: dict[str, UpstreamNode]
+        self, asked: UpstreamNode, view: View, found: dict[str, UpstreamNode], failed: set[str]
     ) -> dict[UpstreamNode, NodeLine]:
         """Return the nodes that CLUSTER SLOTS leaves out. ``found`` has the others by ID.
 
@@ -304,13 +315,18 @@ class Discovery:
         listed = set(found.values())
         unlisted: dict[UpstreamNode, NodeLine] = {}
         # Another node may have taken a failed node's address. The live node's state wins.
-        for line in sorted(lines, key=lambda line: "fail" not in line.flags):
+        for line in sorted(lines, key=lambda line: line.id not in failed):
             if line.id in found or not line.is_usable:
                 continue
             host = (line.hostname if by_name else "") or line.host or asked.host
             target = self._dispatcher.find_target(host, line.port)
             if target not in listed:
-                target.is_failed = "fail" in line.flags
+                target.is_failed = line.id in failed
                 target.node_id = line.id
                 unlisted[target] = line
         return unlisted
+
+
+def _sum_epochs(view: View) -> int:
+    """Return the sum of all slots' config epochs, which each promotion and slot move increases."""
+    return sum(line.epoch * line.slots.bit_count() for line in view.lines.values())

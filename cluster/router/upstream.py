@@ -68,7 +68,7 @@ class UpstreamNode:
     """A node's address and health. Times are monotonic nanoseconds.
 
     - ``is_lost``: the last connection attempt failed.
-    - ``is_failed``: the cluster has flagged it FAIL.
+    - ``is_failed``: the cluster has flagged it FAIL, or would have with a majority of masters.
     - ``is_importing``: an ASK redirect named it, and it has not gained or lost a slot since.
     - ``silent_since_ns``: since when it has not answered probes; 0 while it answers.
     - ``broken_ns``: when a connection to it last broke, or it lost its last slot.

@@ -133,6 +133,14 @@ class View:
                 return line.id
         return ""
 
+    def has_majority(self) -> bool:
+        """Return whether the node reaches a majority of the masters with slots.
+
+        Otherwise its view may be outdated, even if it reports `cluster_state:ok`.
+        """
+        owners = [line for line in self.lines.values() if line.slots]
+        return 2 * sum(not line.is_failing for line in owners) > len(owners)
+
     def ownership(self) -> frozenset[tuple[str, int]]:
         """Return the ID and the slots of each owner. Nodes that agree return equal values."""
         return frozenset((line.id, line.slots) for line in self.lines.values() if line.slots)

@@ -137,6 +137,8 @@ class Cluster(ServerGroup[ClusterNode]):
         """
         directives = {
             "cluster-node-timeout": NODE_TIMEOUT_MS,
+            # A shard without a master does not stop the others, as in every shipped deployment.
+            "cluster-require-full-coverage": False,
             # The sentinels decide when to fail over.
             "cluster-replica-no-failover": bool(self._sentinel_count),
             # Tests expect that a shard keeps its replicas.

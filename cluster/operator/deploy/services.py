@@ -87,6 +87,8 @@ def _describe_node(plan: DeploymentPlan, host: Host, number: int) -> Service:
         *([f"availability-zone {host.zone}"] if host.zone else []),
         f"cluster-databases {DATABASES}",
         f"cluster-node-timeout {NODE_TIMEOUT_MS}",
+        "# A shard without a master must not stop the others.",
+        "cluster-require-full-coverage no",
         "# A replica that changed its master by itself might end up on that master's host.",
         "cluster-allow-replica-migration no",
         "",

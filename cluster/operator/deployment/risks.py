@@ -125,6 +125,16 @@ def _check_failover(topology: Topology, inventory: Inventory) -> Iterator[str]:
         )
 
 
+def _check_coverage(topology: Topology, inventory: Inventory) -> Iterator[str]:
+    demanding = _select(inventory, "cluster-require-full-coverage", "yes")
+    nodes = [node for node in demanding if node.settings.get("sync-replication") == "yes"]
+    if nodes and sum(bool(master.me.slots) for master in topology.masters()) > 1:
+        yield (
+            f"On {_list_names(nodes)}, `cluster-require-full-coverage` is yes, so one shard "
+            "without a master stops all the others. Set it to `no` on all nodes."
+        )
+
+
 def _check_persistence(_: Topology, inventory: Inventory) -> Iterator[str]:
     without_log = _select(inventory, "appendonly", "no")
     remedy = "Set `appendonly yes`, unless this is a cache that may start empty."
@@ -228,8 +238,8 @@ def _check_timeouts(_: Topology, inventory: Inventory) -> Iterator[str]:
     if down_after and node_timeouts and down_after[-1] > min(node_timeouts):
         yield (
             f"The sentinels wait {down_after[-1]} ms for a silent master, but after "
-            f"`cluster-node-timeout` ({min(node_timeouts)} ms) the nodes report the cluster as "
-            f"down. {remedy} Or raise the timeout with `sentrio cluster set-timeout`."
+            f"`cluster-node-timeout` ({min(node_timeouts)} ms) the nodes report its slots as "
+            f"failed. {remedy} Or raise the timeout with `sentrio cluster set-timeout`."
         )
     detection = max(down_after or node_timeouts, default=0)
     if inventory.routers and detection >= ROUTER_TIMEOUT_MS:
@@ -281,6 +291,7 @@ def _describe_time(seconds: int) -> str:
 RULES: Final[dict[str, Callable[[Topology, Inventory], Iterable[str]]]] = {
     "placement": _check_placement,
     "no-failover": _check_failover,
+    "coverage": _check_coverage,
     "persistence": _check_persistence,
     "password": _check_passwords,
     "settings": _check_settings,

@@ -13,6 +13,7 @@ from sentrio.cluster.operator.observer.probes import NodeProbe, read_master
 from sentrio.node.client.address import Address
 from sentrio.node.client.info import list_replicas
 from sentrio.node.client.topology import NodeLine
+from sentrio.node.protocol.slots import SLOTS
 
 PROBE_INTERVAL_SECONDS: Final = 1.0
 """The normal interval between polls of a node."""
@@ -137,15 +138,18 @@ class NodeTracker:
     def _choose_view_source(self) -> None:
         """Choose the node whose view of the cluster is used.
 
-        A node that is cut off from the others has an old epoch, or reports the cluster as down.
+        A node that is cut off from the others has an old epoch, reports the cluster as down, or
+        finds some slots failing.
         """
         candidates = [self.probes[a] for a in self.answering() if self.probes[a].is_cluster]
         if not candidates:
             return
 
-        def rank(probe: NodeProbe) -> tuple[bool, int, bool]:
+        def rank(probe: NodeProbe) -> tuple[bool, bool, int, bool]:
             epoch = int(probe.cluster.get("cluster_current_epoch", 0))
-            return probe.cluster.get("cluster_state") == "ok", epoch, probe is self._view_source
+            is_up = probe.cluster.get("cluster_state") == "ok"
+            reaches_all = probe.cluster.get("cluster_slots_ok") == str(SLOTS)
+            return is_up, reaches_all, epoch, probe is self._view_source
 
         best = max(candidates, key=rank)
         if best is not self._view_source:

@@ -29,6 +29,8 @@ nodes:
     appendfsync: everysec
     cluster-databases: 16
     cluster-node-timeout: 5000
+    # A shard without a master must not stop the others.
+    cluster-require-full-coverage: false
   resources:
     requests: {cpu: 500m, memory: 2Gi}
     # While a snapshot is written, each page that clients change needs memory twice.

@@ -161,6 +161,8 @@ class ClusterPlan:
             *("--cluster-enabled", "yes", "--cluster-node-timeout", str(NODE_TIMEOUT_MS)),
             # Another program may be Redis, which has no such directive.
             *(("--cluster-databases", str(DATABASES)) if self.has_sentrio_nodes else ()),
+            # A shard without a master must not stop the others.
+            *("--cluster-require-full-coverage", "no"),
             *("--cluster-replica-no-failover", "yes" if self.sentinels else "no"),
             # By default, a master waits for more replicas before it sends them its data.
             *("--appendonly", "yes", "--repl-diskless-sync-delay", "0"),

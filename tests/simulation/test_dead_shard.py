@@ -1,0 +1,91 @@
+"""A shard with synchronous replication serves while all nodes of the other shard are dead.
+
+One master of two is no majority, so the nodes never agree that the other master has failed.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing
+from typing import Final
+
+import pytest
+import trio
+
+from sentrio.node.client.address import Address
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply
+from sentrio.node.client.login import Credentials
+from tests.simulation.two_shards import STILL_KEYS, TwoShards, get_machine, run_scenario
+
+SHIPPED: Final = "cluster-require-full-coverage no"
+
+
+async def kill_second_shard(cluster: TwoShards) -> None:
+    for node in cluster.second:
+        node.crash(power=False)
+    detectors = [get_machine(node).failures for node in cluster.first]
+    await cluster.wait_until(lambda: not any(each.has_majority for each in detectors))
+
+
+def test_the_shard_serves_through_a_failover_and_a_restart_of_all_its_nodes() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        master, replica = cluster.first
+        await kill_second_shard(cluster)
+        assert await cluster.write(master)
+        assert await cluster.read(replica)
+        master.crash(power=False)
+        await cluster.order(replica, "SET", STILL_KEYS[0], STILL_KEYS[0])
+        assert await cluster.write(replica)
+        replica.crash(power=False)
+        for node in cluster.first:
+            node.start()
+        await cluster.order(replica, "SET", STILL_KEYS[0], STILL_KEYS[0])
+        assert await cluster.read(replica)
+        cluster.repair()
+        await cluster.verify()
+
+    run_scenario(scenario, SHIPPED)
+
+
+def test_a_router_leaves_a_replaced_master_that_still_reports_the_cluster_as_up() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        master, replica = cluster.first
+        port = cluster.platform.port
+        router = cluster.create("r", "router", [f"cluster {master.host}:{port}"])
+        router.start()
+        await cluster.order(router, "SET", STILL_KEYS[0], STILL_KEYS[0])
+        await kill_second_shard(cluster)
+        cluster.cut_off(master)
+        address = Address(router.host, port)
+        connection = AsyncConnection(cluster.platform.connector, address, Credentials(), 60)
+        with closing(connection):
+            assert await connection.call("INCR", "{b}counter") == 1
+        assert await cluster.call(replica, "GET", "{b}counter") == b"1"
+        assert get_machine(master).state.up
+        assert isinstance(await cluster.route(master, "GET", STILL_KEYS[0]), ErrorReply)
+
+    run_scenario(scenario, SHIPPED)
+
+
+def test_a_replica_that_reaches_no_master_stops_serving_reads() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        replica = cluster.first[1]
+        cluster.cut_off(replica)
+        await cluster.wait_until(lambda: not get_machine(replica).state.up)
+
+    run_scenario(scenario, SHIPPED)
+
+
+@pytest.mark.parametrize(
+    "line", ["cluster-require-full-coverage yes", "sync-replication no"], ids=["coverage", "async"]
+)
+def test_a_minority_stops_as_in_redis_with_other_settings(line: str) -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        master = cluster.first[0]
+        for node in cluster.first:
+            await cluster.order(node, "CONFIG", "SET", *line.split())
+        await kill_second_shard(cluster)
+        await trio.sleep(1)
+        assert (await cluster.route(master, "SET", STILL_KEYS[0], 1)).code == "CLUSTERDOWN"
+
+    run_scenario(scenario, SHIPPED)
