@@ -48,7 +48,7 @@ def confirm(page: Page, label: str) -> None:
 def play(page: Page) -> None:
     """Leave the console with traffic, failovers and analyses to show."""
     page.goto("/playground")
-    confirm(page, "Start traffic")
+    page.get_by_role("button", name="Start traffic").click()
     for shard, (fault, repair) in enumerate([("Pause", "Resume"), ("", ""), ("Kill", "Start")]):
         page.wait_for_timeout(CHART_MS / 4)
         master, replica = page.locator(".shard").nth(shard).locator(".address").all_inner_texts()
@@ -59,7 +59,7 @@ def play(page: Page) -> None:
                 client.execute_command("CLUSTER", "FAILOVER")
         expect(page.locator("#last .address").first).to_have_text(master)
         if repair:
-            confirm(page, f"{repair} {master}")
+            page.get_by_role("button", name=f"{repair} {master}").click()
         expect(page.locator("#health")).to_have_text("Healthy")
     page.goto("/keys/analysis")
     for label, result in (("Measure memory", "keys."), ("Find hot keys", "Processor time")):

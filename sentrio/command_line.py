@@ -1,4 +1,4 @@
-"""The command line: `sentrio node`, `sentinel`, `cluster`, `top`, `up` and `chaos`.
+"""The command line: `sentrio node`, `sentinel`, `router`, and the commands for operators.
 
 The modules of a command are imported only when it is called, so that shells complete a command line
 quickly.
@@ -9,13 +9,30 @@ from __future__ import annotations
 import importlib
 import sys
 from difflib import get_close_matches
-from typing import ClassVar, NoReturn
+from typing import ClassVar, Final, NoReturn
 
 import click
 
 from sentrio.help import CliCommand, CliGroup
 from sentrio.node.system.compilation import BUILD, explain_fallback
 from sentrio.node.system.version import SENTRIO_VERSION
+
+# The words that other programs use for our commands. Spelling alone would suggest `top` for `stop`.
+SYNONYMS: Final = {
+    "up": ("start", "run", "launch", "restart"),
+    "down": ("stop", "kill", "shutdown", "halt", "quit", "exit"),
+    "status": ("ps", "ls", "list", "info", "health"),
+    "top": ("watch", "monitor", "stats"),
+    "cli": ("client", "shell", "repl", "connect", "redis-cli", "ping", "get", "set"),
+    "console": ("ui", "web", "dashboard"),
+    "node": ("server", "serve", "redis-server"),
+    "router": ("proxy",),
+    "cluster check": ("check",),
+    "cluster backup": ("backup",),
+    "cluster restore": ("restore",),
+    "--help": ("help",),
+    "--version": ("version",),
+}
 
 
 class _Server(CliCommand):
@@ -51,6 +68,11 @@ class _Programs(CliGroup):
             "sentrio.cluster.operator.chaos.command",
             "chaos",
             "Inject faults into a running cluster, and check that its clients lose nothing.",
+        ),
+        "cli": (
+            "sentrio.cluster.operator.prompt.command",
+            "cli",
+            "Send commands to a server or a cluster, at a prompt or from a script.",
         ),
         "cluster": (
             "sentrio.cluster.operator.tool.commands",
@@ -98,7 +120,8 @@ class _Programs(CliGroup):
             module, attribute, _ = self.elsewhere[name]
             return name, getattr(importlib.import_module(module), attribute), args[1:]
         if not name.startswith("-") and self.get_command(ctx, name) is None:
-            close = get_close_matches(name, self.list_commands(ctx), 1)
+            meant = [command for command, words in SYNONYMS.items() if name.lower() in words]
+            close = meant or get_close_matches(name, self.list_commands(ctx), 1)
             hint = f" Did you mean '{close[0]}'?" if close else ""
             raise click.UsageError(f"No such command '{name}'.{hint}", ctx)
         return super().resolve_command(ctx, args)

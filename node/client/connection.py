@@ -62,7 +62,7 @@ class AsyncConnection:
         self.database = database
         self._network = network
         self._source = source
-        self._credentials = credentials
+        self.credentials = credentials
         self._timeout = timeout
         self._stream: trio.abc.Stream | None = None
         self._max_reply_bytes = max_reply_bytes
@@ -104,9 +104,9 @@ class AsyncConnection:
             await stream.send_all(wire)
             return [await read_reply(stream, self._reader) for _ in range(count)]
 
-    async def read(self) -> Reply:
+    async def read(self, extra_timeout: float = 0.0) -> Reply:
         """Return the next reply without sending anything, as is needed after a push message."""
-        with self._expect("answer", self._timeout):
+        with self._expect("answer", self._timeout + extra_timeout):
             return await read_reply(await self._open(), self._reader)
 
     async def send(self, *words: Word) -> None:
@@ -177,7 +177,7 @@ class AsyncConnection:
             return self._stream
         host, port = self.address
         stream = self._stream = await self._network.connect(host, port, self._source, self._timeout)
-        for request in plan_login(self.address, self._credentials, self.database):
+        for request in plan_login(self.address, self.credentials, self.database):
             await stream.send_all(encode_requests([request]))
             check_login(self.address, request, await read_reply(stream, self._reader))
         return stream

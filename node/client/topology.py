@@ -11,7 +11,8 @@ from typing import Any, Final
 
 from mypy_extensions import mypyc_attr
 
-from sentrio.node.client.address import Address, NodeAddress
+from sentrio.node.client.address import Address, NodeAddress, parse_address
+from sentrio.node.client.errors import ErrorReply
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET, MAX_PORT
 from sentrio.node.protocol.slots import SLOTS, iterate_slots, parse_range
 
@@ -260,3 +261,11 @@ def parse_number(word: str, maximum: int) -> int:
     if not 0 <= number <= maximum:
         raise ValueError(f"invalid number '{word}'")
     return number
+
+
+def read_redirect(error: ErrorReply, sender: Address) -> Address:
+    """Return the address in MOVED or ASK. One without a host is on the sender's.
+
+    Raises IndexError or ValueError if the error has no address.
+    """
+    return parse_address(error.text.split()[2].removeprefix(":")).on(sender.host)

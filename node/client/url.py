@@ -21,6 +21,7 @@ class ServerUrl(Address):
     """
 
     credentials: Credentials
+    database: int
     is_secure: bool
     parameters: Mapping[str, str]
 
@@ -28,8 +29,8 @@ class ServerUrl(Address):
 def parse_address_or_url(text: str) -> Address:
     """Parse an address, or `redis[s]://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE][?QUERY]`.
 
-    The database is ignored. As in redis-cli, a single word before `@` is the password. Raises
-    ValueError, whose text never has the password.
+    As in redis-cli, a single word before `@` is the password. Raises ValueError, whose text
+    never has the password.
 
     >>> url = parse_address_or_url("rediss://:s%40lt@db.example.com/0")
     >>> str(url), url.credentials.password, url.is_secure
@@ -57,6 +58,7 @@ def parse_address_or_url(text: str) -> Address:
     url.credentials = (
         Credentials("", user) if parts.password is None else Credentials(user, password)
     )
+    url.database = int(database or 0)
     url.is_secure = SCHEMES[scheme.lower()]
     url.parameters = dict(parse_qsl(parts.query))
     return url

@@ -183,6 +183,18 @@ def test_a_redirect_does_not_lead_out_of_the_deployment(cluster: Cluster, visito
         assert "cmdstat_eval" not in foreign[0].info("commandstats")
 
 
+def test_the_prompt_runs_a_destructive_command_only_once_it_is_confirmed(
+    cluster: Cluster, visitor: Visitor
+) -> None:
+    owner = cluster.master_of("k")
+    visitor.run("SET k 1", target=owner.endpoint)
+    fields = {"name": "test", "line": ' "flushAll" sync'}
+    assert visitor.post("/prompt", data=fields).json()["question"] == "Run FLUSHALL?"
+    assert owner.call("EXISTS", "k") == 1
+    assert visitor.post("/prompt", data=fields | {"confirmed": "yes"}).json()["output"] == "OK"
+    assert owner.call("EXISTS", "k") == 0
+
+
 def test_the_prompt_shows_what_cannot_be_seen(cluster: Cluster, visitor: Visitor) -> None:
     lines = [r'ECHO "a\x00\xe2\x80\xae\xff\r\nb"', 'ECHO ""']
     assert visitor.run(*lines, target=cluster[0].endpoint) == ["a\\x00\\u202e\\xff\nb", '""']
@@ -346,7 +358,7 @@ def test_users_log_in_and_have_their_own_rights() -> None:
             node.call("ACL", "SETUSER", "blind", "on", ">pen", "~*", "+get")
             node.call("ACL", "SETUSER", "anyone", "on", "nopass", "~*", "+@all")
             node.call("ACL", "SETUSER", "blank", "on", ">", "+info")
-        for path in ("/", "/keys", "/status", "/prompt/commands", "/samples", "/events", "/x"):
+        for path in ("/", "/keys", "/status", "/prompt", "/samples", "/events", "/x"):
             assert master.endpoint not in clerk.read(path)
             assert clerk.get(path).url.path in ("/login", "/x")
         wait_until(lambda: "Log out" in admin.log_in("default", PASSWORD), "the first survey")
@@ -440,10 +452,10 @@ def test_a_cut_and_a_public_address(tmp_path: Path) -> None:
                 assert outsider.get("/keys").url.path == "/login"
                 wait_until(lambda: "anyone could" in outsider.log_in("default", "x"), "a refusal")
             visitor.wait_for("/", "Healthy")
-            visitor.confirm("/confirm/start-shop")
+            visitor.post("/playground/start-shop")
             visitor.confirm(f"/confirm/cut-off?server={master}")
             assert "cut off" in visitor.wait_for("/playground", "stopped responding")
-            visitor.confirm("/confirm/reconnect")
+            visitor.post("/playground/reconnect")
             visitor.wait_for("/", "Healthy")
             assert "Lost 0 Duplicated 0 Failed 0" in visitor.read("/playground")
             visitor.confirm(f"/confirm/cut-off?server={master}")

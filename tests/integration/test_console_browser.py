@@ -100,6 +100,13 @@ def confirm(page: Page, label: str) -> None:
     expect(page.get_by_role("dialog")).to_be_hidden()
 
 
+def press(page: Page, label: str) -> None:
+    """Carry out an action that needs no confirmation."""
+    button = page.get_by_role("button", name=label, exact=True)
+    button.press("Enter")
+    expect(button).to_have_count(0)
+
+
 def find_master(page: Page) -> str:
     """Return the address of the first shard's master, on the playground."""
     return page.locator(".process .address").first.inner_text()
@@ -114,7 +121,7 @@ def test_a_failover_is_watched_live(page: Page, deployment: Deployment) -> None:
     failovers = page.context.new_page()
     failovers.goto("/failovers")
     page.get_by_role("link", name="Playground").click()
-    confirm(page, "Start traffic")
+    press(page, "Start traffic")
     expect(page.locator("#acknowledged")).to_have_text(re.compile(r"\d{3}"))
     master = find_master(page)
     confirm(page, f"Kill {master}")
@@ -124,13 +131,13 @@ def test_a_failover_is_watched_live(page: Page, deployment: Deployment) -> None:
         re.compile(rf"{master} →.*Unplanned.*process ended.*{phases}", re.DOTALL)
     )
     expect(failovers.locator("#health")).to_have_text("Degraded")
-    confirm(page, f"Start {master}")
+    press(page, f"Start {master}")
     expect(page.locator("#health")).to_have_text("Healthy")
 
     master = find_master(page)
     confirm(page, f"Pause {master}")
     expect(last).to_have_text(re.compile(rf"{master} →.*Unplanned.*stopped responding", re.DOTALL))
-    confirm(page, f"Resume {master}")
+    press(page, f"Resume {master}")
     expect(page.locator("#health")).to_have_text("Healthy")
     master = find_master(page)
     confirm(page, f"Restart {master}")
@@ -144,7 +151,7 @@ def test_a_failover_is_watched_live(page: Page, deployment: Deployment) -> None:
     deployment.client.lset(ledger, 0, "2")
     expect(page.locator("#duplicated")).to_have_text("1")
     expect(page.locator("#lost")).not_to_have_text("0")
-    confirm(page, "Stop traffic")
+    press(page, "Stop traffic")
 
 
 def test_a_shard_is_added_and_removed(page: Page) -> None:
@@ -242,16 +249,31 @@ def test_the_prompt_completes_explains_and_remembers(page: Page) -> None:
     line.fill("zrangebys")
     expect(hint).to_contain_text("ZRANGEBYSCORE")
     line.press("Tab")
+    expect(line).to_have_value("ZRANGEBYSCORE ")
     expect(hint).to_contain_text("ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]")
     line.press_sequentially("nothing 0 1 with")
     line.press("Tab")
     line.press("Enter")
     expect(page.locator(".reply")).to_have_text("(empty array)")
-    type_command(page, "config set masterauth")
+    type_command(page, "config set masterauth secret x")
     expect(page.locator(".reply.error")).to_be_visible()
     page.reload()
     line.press("ArrowUp")
     expect(line).to_have_value("ZRANGEBYSCORE nothing 0 1 WITHSCORES")
+
+
+def test_the_prompt_asks_before_a_destructive_command(page: Page) -> None:
+    page.goto("/prompt")
+    for answer, reply in (("Cancel", "(cancelled)"), ("Confirm", "OK")):
+        type_command(page, "function flush")
+        expect(page.get_by_role("dialog")).to_contain_text("Run FUNCTION FLUSH?")
+        page.get_by_role("button", name=answer).click()
+        expect(page.locator(".reply").last).to_have_text(reply)
+
+
+def test_the_console_of_up_does_not_warn_that_all_nodes_share_a_host(page: Page) -> None:
+    expect(page.locator("#check .loading")).to_have_count(0)
+    expect(page.locator("#check")).to_contain_text("No findings")
 
 
 def test_ten_tabs_stay_live(page: Page) -> None:

@@ -33,12 +33,17 @@ class _NoCluster(click.ClickException):
 
 
 def choose_entries(
-    entry: Address | None, options: dict[str, Any], fallback: Address | None
+    entry: Address | None,
+    options: dict[str, Any],
+    fallback: Address | None,
+    *,
+    prefers_router: bool = False,
 ) -> list[Address]:
     """Return the addresses to try, and add their login and TLS files to ``options``.
 
     A plain ``entry`` on a host that SENTRIO_URL names uses the login and the files of that URL.
-    ``fallback`` is used if nothing else names a server. Raises ClickException.
+    ``fallback`` is used if nothing else names a server. With ``prefers_router``, the router of
+    `sentrio up` comes before its nodes. Raises ClickException.
     """
     folder = options.pop("up_folder")
     if isinstance(entry, ServerUrl):
@@ -46,7 +51,7 @@ def choose_entries(
         return [entry]
     source = click.get_current_context().get_parameter_source("up_folder")
     if entry is None and source is ParameterSource.COMMANDLINE:
-        return _find_local_cluster(folder, options)
+        return _find_local_cluster(folder, options, prefers_router)
     urls = _read_variable()
     if entry is not None:
         entry = entry.on(LOOPBACK)
@@ -54,7 +59,7 @@ def choose_entries(
     elif not urls:
         if fallback is not None and not folder.exists():
             return [fallback]
-        return _find_local_cluster(folder, options)
+        return _find_local_cluster(folder, options, prefers_router)
     if urls:
         adopt_url(urls[0], options)
     return urls if entry is None else [entry]
@@ -82,17 +87,20 @@ def _read_variable() -> list[Address]:
         raise click.UsageError(f"{URL_VARIABLE}: {error}") from None
 
 
-def _find_local_cluster(folder: Path, options: dict[str, Any]) -> list[Address]:
+def _find_local_cluster(
+    folder: Path, options: dict[str, Any], prefers_router: bool
+) -> list[Address]:
     try:
         require_cluster(folder)
         plan = ClusterPlan(**trio.run(ask, folder, "options"))
     except EXPECTED_ERRORS as error:
         raise _NoCluster(
-            f"{error} For any other deployment, give the address of a server as ENTRY, or set "
+            f"{error} For any other deployment, give the address of one of its servers, or set "
             f"{URL_VARIABLE}."
         ) from None
     if not options["user"]:
         options["user"], options["password"] = plan.credentials
     if plan.tls:
         options |= {"tls": True, **list_client_files(folder)}
-    return plan.addresses
+    routers = [Address(LOOPBACK, plan.router)] if prefers_router and plan.router else []
+    return [*routers, *plan.addresses]

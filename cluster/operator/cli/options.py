@@ -137,7 +137,15 @@ def auth_options(function: F) -> F:
 
 
 def common_options(function: F) -> F:
-    """Add the options that all commands have."""
+    """Add the options that all commands with a JSON document have."""
+    as_json = click.option(
+        "--json", "as_json", is_flag=True, help="Print one JSON document to standard output."
+    )
+    return connection_options(as_json(function))
+
+
+def connection_options(function: F) -> F:
+    """Add the options that say how to find a server and log in to it."""
     options = [
         click.option("--askpass", is_flag=True, help="Ask for the password."),
         click.option(
@@ -147,9 +155,6 @@ def common_options(function: F) -> F:
             show_default=True,
             metavar="SECONDS",
             help="How long to wait for a node's answer.",
-        ),
-        click.option(
-            "--json", "as_json", is_flag=True, help="Print one JSON document to standard output."
         ),
         click.option(
             "--dir",

@@ -13,9 +13,10 @@ from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.observer.observer import DeploymentObserver
 from sentrio.cluster.operator.observer.survey import NodeStatus
-from sentrio.node.client.address import Address, parse_address
+from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Request, Word
 from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.topology import read_redirect
 from sentrio.node.protocol.slots import key_slot
 
 DOCUMENT_KIND: Final = "ReJSON-RL"
@@ -206,11 +207,6 @@ class Keyspace:
             if len(keys) < MIN_SCAN_COUNT // 2:
                 count = min(2 * count, MAX_SCAN_COUNT)
         return at
-
-
-def read_redirect(error: ErrorReply, sender: Address) -> Address:
-    """Return the address in MOVED or ASK. One without a host is on the sender's."""
-    return parse_address(error.text.split()[2].removeprefix(":")).on(sender.host)
 
 
 def _is_denied(reply: Reply) -> bool:

@@ -7,17 +7,18 @@ page waits for one, and the nodes are not asked while nobody looks.
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import Awaitable, Callable, Collection, Hashable
 from contextlib import closing
+from functools import partial
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 import trio
 
 from sentrio.cluster.operator.cli.display import EventDisplay
-from sentrio.cluster.operator.console.command_docs import CommandHelp, read_command_docs
 from sentrio.cluster.operator.console.jobs import describe_failure
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.prompt.command_docs import CommandHelp, read_command_docs
 from sentrio.cluster.operator.tool.inspection import CheckRequest, check
 from sentrio.cluster.operator.tool.loads import measure_loads
 
@@ -76,25 +77,29 @@ class Report(Generic[T]):
 
 
 class Reports:
-    """The reports of one user. ``open_pool`` returns connections with that user's rights."""
+    """The reports of one user. ``open_pool`` returns connections with that user's rights.
+
+    ``ignored`` has the kinds of warnings that the findings leave out.
+    """
 
     def __init__(
         self,
         open_pool: Callable[[], NodePool],
         nursery: trio.Nursery,
         on_change: Callable[[], None],
+        ignored: Collection[str],
     ) -> None:
         self.open_pool = open_pool
         self.nursery = nursery
         self.on_change = on_change
-        self.findings = Report(_check, 60.0, self)
+        self.findings = Report(partial(_check, ignored), 60.0, self)
         self.loads = Report(_measure_slots, 10.0, self)
         self.commands = Report(_read_commands, 600.0, self)
 
 
-async def _check(pool: NodePool) -> list[dict[str, Any]]:
+async def _check(ignored: Collection[str], pool: NodePool) -> list[dict[str, Any]]:
     """Return the findings of `sentrio cluster check`, as in its JSON document."""
-    request = CheckRequest(strays=False, strict=False, ignored=(), sentinel=None)
+    request = CheckRequest(strays=False, strict=False, ignored=ignored, sentinel=None)
     document, _ = await check(pool, request, EventDisplay(lambda _: None))
     return list(document["findings"])
 

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.cli.replies import format_reply
 from sentrio.cluster.operator.deployment.diagnosis import (
     blocking,
     diagnose,
@@ -237,23 +238,6 @@ async def call_all(
             }
         )
     return {"command": list(words), "replies": replies}, ok
-
-
-def format_reply(reply: Reply | Unreachable, indent: str = "") -> str:
-    """Format a reply much like redis-cli does."""
-    if isinstance(reply, ErrorReply | Unreachable):
-        return f"(error) {reply}"
-    if reply is None:
-        return "(nil)"
-    if isinstance(reply, int):
-        return str(reply)
-    if isinstance(reply, bytes):
-        return reply.decode(errors="backslashreplace").rstrip("\r\n")
-    if not reply:
-        return "(empty array)"
-    deeper = indent + "   "
-    lines = [f"{n}) {format_reply(item, deeper)}" for n, item in enumerate(reply, start=1)]
-    return lines[0] + "".join(f"\n{indent}{line}" for line in lines[1:])
 
 
 def plain_reply(reply: Reply | Unreachable) -> Any:

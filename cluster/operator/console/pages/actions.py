@@ -3,6 +3,8 @@
 Each action is planned twice: for the question that the user confirms, and again when the answer
 arrives. It is carried out only if the question is still the same. So a form that is sent twice, or
 long after it was shown, cannot fail over another node than the one that it named.
+
+The playground's harmless actions, which start traffic or repair a fault, need no confirmation.
 """
 
 from __future__ import annotations
@@ -38,9 +40,7 @@ from sentrio.node.client.codec import Reply, Word
 PROCESS_ACTIONS: Final = {
     "kill": ("Kill {}?", "It gets SIGKILL, as in a crash, and stays down until you start it."),
     "pause": ("Pause {}?", "It gets SIGSTOP, and hangs until you resume it."),
-    "resume": ("Resume {}?", ""),
     "restart": ("Restart {}?", "It gets SIGTERM, and is started again once it has exited."),
-    "start": ("Start {}?", ""),
 }
 
 
@@ -74,6 +74,26 @@ async def confirm(visit: Visit) -> Response:
     await action.execute()
     visit.console.notify()
     return RedirectResponse(back, 303)
+
+
+@page
+async def perform(visit: Visit) -> Response:
+    """Carry out a harmless action of the playground."""
+    name = visit.request.path_params["action"]
+    visit.require_changes_allowed()
+    playground = await within_timeout(_enter_playground(visit))
+    if name == "start-shop":
+        await playground.open_shop(visit.account.pool)
+    elif name == "stop-shop":
+        await playground.close_shop()
+    elif name == "reconnect":
+        await playground.reconnect()
+    elif name in ("start", "resume"):
+        await playground.request(name, str(visit.find_server(visit.get("server")).address))
+    else:
+        raise Refused(f"There is no action '{name}'.")
+    visit.console.notify()
+    return RedirectResponse("/playground", 303)
 
 
 def _as_job(
@@ -195,13 +215,6 @@ async def _plan_cut(visit: Visit) -> PendingAction:
     return PendingAction(f"Cut off {address}?", partial(playground.cut, address), warning)
 
 
-async def _plan_reconnection(visit: Visit) -> PendingAction:
-    playground = await _enter_playground(visit)
-    if playground.cut_off is None:
-        raise Refused("No process is cut off.")
-    return PendingAction(f"Reconnect {playground.cut_off}?", playground.reconnect)
-
-
 async def _plan_resize(change: int, visit: Visit) -> PendingAction:
     playground = await _enter_playground(visit)
     shards = (await playground.request("options"))["shards"] + change
@@ -219,28 +232,12 @@ async def _plan_resize(change: int, visit: Visit) -> PendingAction:
     )
 
 
-async def _plan_shop_start(visit: Visit) -> PendingAction:
-    playground = await _enter_playground(visit)
-    return PendingAction(
-        "Start the shop's traffic?",
-        partial(playground.open_shop, visit.account.pool),
-        "It writes to database 0, to keys that begin with “sample-”.",
-    )
-
-
-async def _plan_shop_stop(visit: Visit) -> PendingAction:
-    return PendingAction("Stop the shop's traffic?", (await _enter_playground(visit)).close_shop)
-
-
 PLANNERS: Final[dict[str, Callable[[Visit], Awaitable[PendingAction]]]] = {
     "failover": _plan_failover,
     "rebalance": _plan_rebalance,
     "backup": _plan_backup,
     **{name: partial(_plan_process_action, name) for name in PROCESS_ACTIONS},
     "cut-off": _plan_cut,
-    "reconnect": _plan_reconnection,
     "add-shard": partial(_plan_resize, 1),
     "remove-shard": partial(_plan_resize, -1),
-    "start-shop": _plan_shop_start,
-    "stop-shop": _plan_shop_stop,
 }

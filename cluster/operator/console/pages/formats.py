@@ -10,6 +10,7 @@ from urllib.parse import quote, urlencode
 from markupsafe import Markup, escape
 
 from sentrio.cluster.operator.cli.display import format_seconds
+from sentrio.cluster.operator.cli.replies import format_data
 from sentrio.cluster.operator.console.keyspace import KeyRef
 from sentrio.node.client.address import Address
 from sentrio.node.protocol.slots import find_ranges
@@ -18,21 +19,6 @@ from sentrio.node.protocol.words import quote_if_needed
 MAX_URL_LENGTH: Final = 8000
 """Proxies and servers limit the length of a URL."""
 MAX_RANGES_SHOWN: Final = 3
-
-
-def format_data(data: bytes | str | int, limit: int = 200, keep: str = "") -> str:
-    r"""Return up to ``limit`` bytes as text, with escapes for all that a reader could not see.
-
-    That includes the characters that reverse the direction of text, but not those in ``keep``.
-
-    >>> print(format_data("caf\u00e9\n\u202e".encode() + b"\xff"))
-    café\n\u202e\xff
-    """
-    if not isinstance(data, bytes):
-        data = str(data).encode(errors="replace")
-    text = data[:limit].decode(errors="backslashreplace")
-    shown = "".join(c if c.isprintable() or c in keep else ascii(c)[1:-1] for c in text)
-    return shown + ("…" if len(data) > limit else "")
 
 
 def format_message(text: str) -> Markup:

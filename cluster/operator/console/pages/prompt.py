@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from starlette.responses import JSONResponse, Response
 
-from sentrio.cluster.operator.console.pages.formats import format_data
 from sentrio.cluster.operator.console.pages.handling import Visit, page, read_form
+from sentrio.cluster.operator.console.prompt import Outcome
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.observer.survey import ServerRole
+from sentrio.cluster.operator.prompt.hints import find_hint
+from sentrio.cluster.operator.prompt.precautions import may_have_secret
 
 
 @page
@@ -20,26 +22,32 @@ async def show_prompt(visit: Visit) -> Response:
 
 
 @page
-async def list_commands(visit: Visit) -> Response:
-    """Return the help for all commands, or null while it is being fetched."""
+async def give_hint(visit: Visit) -> Response:
+    """Return the help and the completions for the unfinished `line`.
+
+    The request is a POST, because a line may contain a password, and proxies log URLs.
+    """
+    line = (await read_form(visit.request)).get("line", "")
     report = visit.account.reports.commands.request()
-    return JSONResponse({"commands": report.value, "error": report.error})
+    hint = find_hint(report.value or {}, line)
+    return JSONResponse(hint._asdict() | {"is_known": bool(report.value), "error": report.error})
 
 
 @page
 async def execute(visit: Visit) -> Response:
-    """Run `line` in the prompt `name`. With `target`, connect to that server first."""
+    """Run `line` in the prompt `name`. With `target`, connect to that server first.
+
+    Unless `confirmed` is set, the answer to a destructive command is a question.
+    """
     form = await read_form(visit.request)
-    name, prompts = form.get("name", "")[:64], visit.account.prompts
+    name, line, prompts = form.get("name", "")[:64], form.get("line", ""), visit.account.prompts
     try:
         if "target" in form:
             server = visit.find_server(form["target"])
             if server.role is ServerRole.SENTINEL:
-                raise Refused("The prompt does not connect to sentinels. Use redis-cli.")
+                raise Refused("The prompt does not connect to sentinels. Use `sentrio cli`.")
             prompts.open(name, server.address)
-        outcome = await prompts.find(name).run(form.get("line", ""))
+        outcome = await prompts.find(name).run(line, "confirmed" in form)
     except Refused as error:
-        return JSONResponse({"output": f"(error) {error}", "is_error": True, "address": None})
-    text = outcome.output.replace("\r\n", "\n").encode(errors="replace")
-    shown = format_data(text, len(text), keep="\n\t") or '""'
-    return JSONResponse(outcome._replace(output=shown)._asdict())
+        outcome = Outcome(f"(error) {error}", True, "")
+    return JSONResponse(outcome._asdict() | {"has_secret": may_have_secret(line)})

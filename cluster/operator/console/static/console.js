@@ -84,12 +84,15 @@ document.addEventListener("click", async (event) => {
   document.body.classList.remove("busy");
 });
 
-dialog.addEventListener("submit", async (event) => {
-  event.preventDefault();
+document.addEventListener("submit", async (event) => {
   const form = event.target;
-  form.querySelector("button").disabled = true;
+  if (!form.matches("#dialog form, [data-action]")) return;
+  event.preventDefault();
+  const button = form.querySelector("button");
+  button.disabled = true;
   const body = new URLSearchParams(new FormData(form));
   const response = await request(form.action, { method: "POST", body }).catch(() => null);
+  button.disabled = false;
   if (response && !response.ok) return show(response);
   dialog.close();
   refresh();

@@ -5,8 +5,6 @@ const MAX_HISTORY = 200;
 const MAX_ENTRIES = 200;
 const MAX_SUGGESTIONS = 10;
 const REPLY_TIMEOUT_MS = 60_000;
-// Lines that may hold a password are left out of the history, as in redis-cli.
-const SECRET = /^\s*(auth|hello|acl\s+setuser|config\s+set\s.*(pass|auth|secret)|migrate\s.*auth)/i;
 
 const [form, line, output, help, place, target] = ["prompt", "line", "output", "help", "place", "target"].map((id) =>
   document.getElementById(id),
@@ -14,72 +12,98 @@ const [form, line, output, help, place, target] = ["prompt", "line", "output", "
 const name = crypto.getRandomValues(new Uint32Array(4)).join("-");
 const history = JSON.parse(sessionStorage.getItem("history") ?? "[]");
 let position = history.length;
-let commands = {};
 let isConnected = false;
 let queue = Promise.resolve();
+let completion = Promise.resolve();
 
 function create(tag, className, text) {
   return Object.assign(document.createElement(tag), { className, textContent: text });
 }
 
-/** Return the command that a line begins with, and the words that its last one may become. */
-function analyze(text) {
-  const words = text.trimStart().toUpperCase().split(/\s+/);
-  const command = [words.slice(0, 2).join(" "), words[0]].find((each) => Object.hasOwn(commands, each));
-  const prefix = words.join(" ");
-  const names = Object.keys(commands).filter((each) => each.startsWith(prefix) && each.split(" ").length === words.length);
-  const keywords = words.length > 1 && words.at(-1) && command ? commands[command].keywords : [];
-  const candidates = [...names.map((each) => each.split(" ").at(-1)), ...keywords.filter((each) => each.startsWith(words.at(-1)))];
-  return { command, word: words.at(-1), candidates: words[0] ? candidates.sort() : [] };
+/** Return the console's hint for a line, or null if there is no answer. */
+async function fetchHint(text) {
+  const options = { method: "POST", body: new URLSearchParams({ line: text }) };
+  return request("/prompt/hint", options).then((response) => (response.ok ? response.json() : null)).catch(() => null);
 }
 
-function showHelp() {
-  const { command, word, candidates } = analyze(line.value);
+let isFetchingHelp = false;
+
+/** Show the help for the current line. Keys that are typed meanwhile share the next request. */
+async function showHelp() {
+  if (isFetchingHelp) return;
+  isFetchingHelp = true;
+  const text = line.value;
+  const hint = await fetchHint(text);
+  isFetchingHelp = false;
+  if (text !== line.value) return showHelp();
   help.replaceChildren();
-  if (command) {
-    const { syntax, summary, complexity } = commands[command];
-    help.append(create("code", "", `${command} ${syntax}`), create("p", "muted", `${summary} ${complexity}`));
-  }
-  const others = candidates.filter((each) => each !== word);
+  if (!hint) return;
+  if (hint.error) help.append(create("p", "muted", `There is no help for commands. ${hint.error}`));
+  else if (!hint.is_known) document.addEventListener("refreshed", showHelp, { once: true });
+  if (hint.usage) help.append(create("code", "", hint.usage), create("p", "muted", hint.summary));
+  const others = hint.candidates.filter((each) => each !== hint.word.toUpperCase());
   if (others.length) {
     help.append(create("p", "suggestions", others.slice(0, MAX_SUGGESTIONS).join("  ") + (others[MAX_SUGGESTIONS] ? "  …" : "")));
   }
 }
 
-/** Extend the last word as far as all candidates agree. Return false if that changes nothing. */
-function complete() {
-  const { word, candidates } = analyze(line.value);
-  if (!candidates.length) return false;
+/** Extend the last word as far as all candidates agree. If that changes nothing, move the focus. */
+async function complete() {
+  const text = line.value;
+  const { word, candidates } = (await fetchHint(text)) ?? { candidates: [] };
+  if (text !== line.value) return;
   let shared = candidates[0];
   while (!candidates.every((each) => each.startsWith(shared))) shared = shared.slice(0, -1);
-  if (shared === word && candidates.length > 1) return false;
-  line.value = line.value.slice(0, line.value.length - word.length) + shared + (candidates.length > 1 ? "" : " ");
-  return true;
+  if (!candidates.length || (shared === word.toUpperCase() && candidates.length > 1)) return form.querySelector("button").focus();
+  line.value = text.slice(0, text.length - word.length) + shared + (candidates.length > 1 ? "" : " ");
+  showHelp();
+}
+
+/** Ask the user, and return whether the answer is yes. */
+function confirm({ question, warning }) {
+  const dialog = document.getElementById("confirmation");
+  document.getElementById("confirmation-question").textContent = question;
+  document.getElementById("confirmation-warning").textContent = warning;
+  dialog.returnValue = "";
+  dialog.showModal();
+  return new Promise((resolve) => dialog.addEventListener("close", () => resolve(dialog.returnValue === "confirmed"), { once: true }));
+}
+
+async function send(fields) {
+  const body = new URLSearchParams({ name, ...fields, ...(isConnected ? {} : { target: target.value }) });
+  const outcome = await (await request("/prompt", { method: "POST", body, signal: AbortSignal.timeout(REPLY_TIMEOUT_MS) })).json();
+  isConnected = outcome.label !== "";
+  return outcome;
+}
+
+function remember(text) {
+  if (text !== history.at(-1)) history.push(text);
+  history.splice(0, history.length - MAX_HISTORY);
+  sessionStorage.setItem("history", JSON.stringify(history));
+  position = history.length;
 }
 
 async function execute(text, reply) {
-  const body = new URLSearchParams({ name, line: text, ...(isConnected ? {} : { target: target.value }) });
-  let outcome = { output: "(error) The console did not answer. The command may have been executed.", is_error: true };
+  let outcome;
   try {
-    outcome = await (await request("/prompt", { method: "POST", body, signal: AbortSignal.timeout(REPLY_TIMEOUT_MS) })).json();
-    isConnected = outcome.address !== null;
+    outcome = await send({ line: text });
+    if (!outcome.has_secret) remember(text);
+    if (outcome.question) {
+      outcome = (await confirm(outcome)) ? await send({ line: text, confirmed: "yes" }) : { output: "(cancelled)" };
+    }
   } catch {
-    // The outcome above says so.
+    outcome = { output: "(error) The console did not answer. The command may have been executed.", is_error: true };
   }
   reply.replaceWith(create("pre", outcome.is_error ? "reply error" : "reply", outcome.output));
-  if (outcome.address) {
-    place.textContent = `${outcome.address}${outcome.database ? `[${outcome.database}]` : ""}${outcome.is_in_transaction ? "(TX)" : ""}>`;
-  }
+  if (outcome.label) place.textContent = outcome.label;
   output.scrollTop = output.scrollHeight;
 }
 
-form.addEventListener("submit", (event) => {
+form.addEventListener("submit", async (event) => {
   event.preventDefault();
+  await completion;
   const text = line.value.trim();
   if (!text) return;
-  if (text !== history.at(-1) && !SECRET.test(text)) history.push(text);
-  history.splice(0, history.length - MAX_HISTORY);
-  sessionStorage.setItem("history", JSON.stringify(history));
   position = history.length;
   const reply = create("p", "loading", "Waiting");
   output.append(create("pre", "request", `${place.textContent} ${text}`), reply);
@@ -95,11 +119,13 @@ line.addEventListener("keydown", (event) => {
   if (step) {
     position = Math.max(0, Math.min(history.length, position + step));
     line.value = history[position] ?? "";
-  } else if (event.key !== "Tab" || event.shiftKey || !complete()) {
-    return; // With nothing to complete, Tab moves the focus as usual.
+    showHelp();
+  } else if (event.key === "Tab" && !event.shiftKey && line.value) {
+    completion = complete();
+  } else {
+    return;
   }
   event.preventDefault();
-  showHelp();
 });
 line.addEventListener("input", showHelp);
 
@@ -109,14 +135,4 @@ function reconnect() {
 }
 target.addEventListener("change", reconnect);
 reconnect();
-
-async function loadCommands() {
-  const found = await (await request("/prompt/commands")).json();
-  if (found.error) help.replaceChildren(create("p", "muted", `There is no help for commands. ${found.error}`));
-  else if (!found.commands) document.addEventListener("refreshed", loadCommands, { once: true });
-  else {
-    commands = found.commands;
-    showHelp();
-  }
-}
-loadCommands();
+showHelp();

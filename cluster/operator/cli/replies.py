@@ -1,0 +1,62 @@
+"""Formats replies and stored data for people and for scripts."""
+
+from __future__ import annotations
+
+from sentrio.node.client.codec import Reply
+from sentrio.node.client.errors import ErrorReply, Unreachable
+
+
+def format_data(data: bytes | str | int, limit: int = 200, keep: str = "") -> str:
+    r"""Return up to ``limit`` bytes as text, with escapes for all that a reader could not see.
+
+    That includes the characters that reverse the direction of text, but not those in ``keep``.
+
+    >>> print(format_data("caf\u00e9\n\u202e".encode() + b"\xff"))
+    café\n\u202e\xff
+    """
+    if not isinstance(data, bytes):
+        data = str(data).encode(errors="replace")
+    text = data[:limit].decode(errors="backslashreplace")
+    shown = "".join(c if c.isprintable() or c in keep else ascii(c)[1:-1] for c in text)
+    return shown + ("…" if len(data) > limit else "")
+
+
+def format_reply(reply: Reply | Unreachable, indent: str = "") -> str:
+    r"""Format a reply much like redis-cli does, but without quotes around strings.
+
+    Control characters are escaped, so that stored data cannot send commands to a terminal.
+
+    >>> print(format_reply([b"a\x1b[2J", [1, None], b""]))
+    1) a\x1b[2J
+    2) 1) 1
+       2) (nil)
+    3) ""
+    """
+    if isinstance(reply, ErrorReply | Unreachable):
+        reply = f"(error) {reply}".encode(errors="replace")
+    if reply is None:
+        return "(nil)"
+    if isinstance(reply, int):
+        return str(reply)
+    if isinstance(reply, bytes):
+        data = reply.replace(b"\r\n", b"\n").rstrip(b"\n")
+        return format_data(data, len(data), keep="\n\t") or '""'
+    if not reply:
+        return "(empty array)"
+    width = len(str(len(reply)))
+    deeper = indent + " " * (width + 2)
+    lines = [f"{n:{width}}) {format_reply(item, deeper)}" for n, item in enumerate(reply, start=1)]
+    return f"\n{indent}".join(lines)
+
+
+def format_raw(reply: Reply) -> bytes:
+    r"""Return a reply's values unchanged, one on each line, as `redis-cli --raw` does.
+
+    >>> format_raw([b"a", [1, None]])
+    b'a\n1\n'
+    """
+    if isinstance(reply, list):
+        return b"\n".join(map(format_raw, reply))
+    if isinstance(reply, bytes):
+        return reply
+    return b"" if reply is None else str(reply).encode(errors="replace")

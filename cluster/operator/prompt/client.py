@@ -1,0 +1,78 @@
+"""The connection of `sentrio cli`, which prints the replies to its commands."""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+import click
+
+from sentrio.cluster.operator.cli.replies import format_raw, format_reply
+from sentrio.cluster.operator.deployment.errors import EXPECTED_ERRORS
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.prompt.command_docs import CommandHelp, read_command_docs
+from sentrio.cluster.operator.prompt.session import STREAMING, PromptSession, list_names
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply
+from sentrio.node.client.errors import ErrorReply
+from sentrio.node.client.login import Credentials
+from sentrio.node.client.topology import parse_slot_map
+
+SCRIPTS: Final = frozenset(["eval", "evalsha", "eval_ro", "evalsha_ro", "fcall", "fcall_ro"])
+
+
+class Client(PromptSession):
+    """Waits for replies without a time limit. ``is_raw``: print them for scripts."""
+
+    def __init__(self, pool: NodePool, database: int, is_raw: bool) -> None:
+        super().__init__(pool, pool.entry, pool.timeout, math.inf)
+        self.connection.database = database
+        self._is_raw = is_raw
+
+    async def find_node(self, address: Address, name: str) -> Address | None:
+        """Trust the server's own redirects, and those of a script if they name one of its nodes."""
+        if name not in SCRIPTS:
+            return address
+        (slots,) = await self.connection.pipeline([("CLUSTER", "SLOTS")])
+        if isinstance(slots, ErrorReply):
+            return None
+        ranges = parse_slot_map(slots, self.connection.address.host)
+        return address if any(address in nodes for _, _, nodes in ranges) else None
+
+    async def fetch_commands(self) -> dict[str, CommandHelp]:
+        """Return the help for the server's commands, or nothing if the server does not give it."""
+        try:
+            return read_command_docs(await self.connection.call("COMMAND", "DOCS"))
+        except (ErrorReply, *EXPECTED_ERRORS):
+            return {}
+
+    async def run(self, words: list[bytes]) -> bool:
+        """Execute a command and print its reply. Return False if that is an error.
+
+        After SUBSCRIBE or MONITOR, print messages until the task is interrupted. Raises like
+        :meth:`execute`.
+        """
+        name = list_names(words)[0]
+        reply = await self.execute(words)
+        self._print(reply)
+        if isinstance(reply, ErrorReply):
+            return False
+        if name == "auth":
+            *user, password = (word.decode(errors="surrogateescape") for word in words[1:])
+            self._log_in(Credentials("".join(user), password))
+        elif name == "reset":
+            self._log_in(Credentials())
+            self.connection.database = 0
+        while name in STREAMING:
+            self._print(await self.connection.read(math.inf))
+        return True
+
+    def _log_in(self, credentials: Credentials) -> None:
+        """Use these credentials for the connections that follow a redirect or a failure."""
+        self.pool.credentials = self.connection.credentials = credentials
+
+    def _print(self, reply: Reply) -> None:
+        if self._is_raw:
+            click.echo(format_raw(reply), err=isinstance(reply, ErrorReply))
+        else:
+            click.echo(format_reply(reply))

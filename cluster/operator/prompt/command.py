@@ -1,0 +1,141 @@
+"""The command line of `sentrio cli`."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import closing
+from functools import partial
+from typing import Any
+
+import click
+import trio
+
+from sentrio.cluster.operator.cli.entry import choose_entries
+from sentrio.cluster.operator.cli.options import ADDRESS, connection_options, take_network
+from sentrio.cluster.operator.cli.terminal import is_interactive
+from sentrio.cluster.operator.deployment.errors import (
+    EXIT_DONE,
+    EXIT_INTERRUPTED,
+    EXIT_PROBLEMS,
+    run_reporting_errors,
+)
+from sentrio.cluster.operator.deployment.local.plan import ROUTER_PORT
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.prompt.client import Client
+from sentrio.cluster.operator.prompt.session import parse_line
+from sentrio.help import CliCommand
+from sentrio.node.client.address import LOOPBACK, Address
+from sentrio.node.client.errors import Unreachable, WrongPassword
+from sentrio.node.client.login import Credentials
+from sentrio.node.client.url import ServerUrl
+
+
+@click.command(
+    cls=CliCommand,
+    # Everything after the command's name is an argument, even `-1`.
+    context_settings={"allow_interspersed_args": False},
+    examples={
+        "sentrio cli": "Open a prompt at the cluster of `sentrio up`.",
+        "sentrio cli SET greeting hello": "Run one command.",
+        "sentrio cli -p 7001 INFO replication": "Ask one node of this machine.",
+        "echo 'GET greeting' | sentrio cli -u redis://127.0.0.1:6379": "Run a command per line.",
+    },
+    exit_codes={
+        0: "All commands have succeeded, or the prompt was closed.",
+        1: "The server has replied with an error.",
+        2: "The command line is wrong.",
+        3: "The server cannot be reached, or refuses the password.",
+        4: "A line has unbalanced quotes, or a command that is not supported.",
+        EXIT_INTERRUPTED: "Ctrl-C has stopped a command.",
+    },
+)
+@click.argument("words", nargs=-1, metavar="[COMMAND [ARGUMENT]...]")
+@click.option(
+    "-u",
+    "-p",
+    "--server",
+    type=ADDRESS,
+    help="The server: host:port, a port alone on this machine, or a redis:// or rediss:// URL.",
+)
+@click.option("-n", "--database", type=click.IntRange(min=0), help="The database to select.")
+@click.option(
+    "--raw/--no-raw",
+    default=None,
+    help="Print values unchanged, one on each line. That is the default without a terminal.",
+)
+@connection_options
+def cli(
+    words: Sequence[str],
+    server: Address | None,
+    database: int | None,
+    raw: bool | None,
+    **options: Any,
+) -> None:
+    """Send commands to a server or a cluster, at a prompt or from a script.
+
+    Without COMMAND, it opens a prompt with completion and help, or runs each line of its input. The
+    server defaults to SENTRIO_URL, or else to the router of `sentrio up`, or else to port 6379.
+    Redirects are followed. Only the prompt asks before a destructive command, such as FLUSHALL.
+    """
+    entries = choose_entries(server, options, Address(LOOPBACK, ROUTER_PORT), prefers_router=True)
+    network = take_network(options)
+    if options["askpass"]:
+        options["password"] = click.prompt("Password", hide_input=True, err=True)
+    credentials = Credentials(options["user"], options["password"])
+    if credentials.user and not credentials.password:
+        raise click.UsageError("--user needs a password: -a, --askpass or SENTRIO_AUTH.")
+    if database is None:
+        database = entries[0].database if isinstance(entries[0], ServerUrl) else 0
+    is_raw = not sys.stdout.isatty() if raw is None else raw
+    pools = [NodePool(network, entry, credentials, options["timeout"]) for entry in entries]
+    clients = [Client(pool, database, is_raw) for pool in pools]
+    try:
+        code = run_reporting_errors(partial(_work, clients, words), partial(click.echo, err=True))
+    except KeyboardInterrupt:
+        code = EXIT_INTERRUPTED
+    click.get_current_context().exit(code)
+
+
+def _work(clients: Sequence[Client], words: Sequence[str]) -> int:
+    with closing(trio.run(_connect, clients)) as client:
+        if words:
+            return trio.run(_run_all, client, [list(map(os.fsencode, words))])
+        if not is_interactive():
+            return trio.run(_run_all, client, _read_requests())
+        # Imported late, because scripts need not wait for prompt_toolkit.
+        from sentrio.cluster.operator.prompt.editor import interact
+
+        interact(client)
+        return EXIT_DONE
+
+
+async def _connect(clients: Sequence[Client]) -> Client:
+    """Return the first client whose server accepts it. Raises Unreachable."""
+    errors = []
+    for client in clients:
+        try:
+            await client.connection.connect()
+        except WrongPassword:
+            raise
+        except Unreachable as error:
+            errors.append(error)
+        else:
+            return client
+    raise Unreachable(f"{errors[0]}. Start a cluster with `sentrio up`, or name a server with -u.")
+
+
+def _read_requests() -> Iterator[list[bytes]]:
+    for line in sys.stdin.buffer:
+        if line.strip():
+            yield parse_line(line.decode(errors="surrogateescape"))
+
+
+async def _run_all(client: Client, requests: Iterable[list[bytes]]) -> int:
+    """Run all requests, also after an error reply, and return the exit code."""
+    code = EXIT_DONE
+    for words in requests:
+        if not await client.run(words):
+            code = EXIT_PROBLEMS
+    return code

@@ -1,0 +1,140 @@
+"""A prompt's connection, which keeps its database and transaction between commands.
+
+Like `redis-cli -c`, it follows redirects, and stays with the node that it was sent to. But it only
+goes to known nodes: a script can return any redirect, and a connection begins with the password.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from typing import Final
+
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply
+from sentrio.node.client.errors import ErrorReply
+from sentrio.node.client.topology import read_redirect
+from sentrio.node.protocol.words import split_words
+
+MAX_REDIRECTS: Final = 5
+STREAMING: Final = frozenset(["monitor", "subscribe", "psubscribe", "ssubscribe"])
+"""After these commands, the server sends messages until the connection is closed."""
+# These break the alternation of requests and replies in other ways.
+UNSUPPORTED: Final = frozenset(
+    [
+        *("hello", "sync", "psync", "replconf", "unsubscribe", "punsubscribe", "sunsubscribe"),
+        *("client|reply", "client|tracking", "script|debug"),
+    ]
+)
+
+
+def parse_line(line: str) -> list[bytes]:
+    """Return the words of a line, which are quoted as in redis-cli. Raises Refused."""
+    try:
+        words = None if "\0" in line else split_words(line.encode(errors="surrogateescape"))
+    except UnicodeEncodeError:
+        words = None
+    if not words:
+        raise Refused("Invalid argument(s). Check the quotes.")
+    return words
+
+
+def list_names(words: list[bytes]) -> list[str]:
+    """Return a request's name as a command and as a subcommand.
+
+    >>> list_names([b"CONFIG", b"GET", b"port"])
+    ['config', 'config|get']
+    """
+    return [b"|".join(words[:n]).decode(errors="replace").lower() for n in (1, 2)]
+
+
+class PromptSession(ABC):
+    """Executes one user's commands, beginning at ``target``.
+
+    ``timeout`` limits connecting, and together with ``extra_timeout`` the wait for a reply. Both
+    are in seconds.
+    """
+
+    def __init__(
+        self, pool: NodePool, target: Address, timeout: float, extra_timeout: float = 0.0
+    ) -> None:
+        self.pool = pool
+        self.connection = pool.open(target, timeout)
+        self.is_in_transaction = False
+        self._timeout = timeout
+        self._extra_timeout = extra_timeout
+        self._has_watch = False
+        self._is_lost = False  # the connection of a transaction that the user has not ended yet
+
+    @property
+    def label(self) -> str:
+        """The text before the input line, as in redis-cli: `127.0.0.1:6379[2](TX)>`."""
+        database = f"[{self.connection.database}]" if self.connection.database else ""
+        return f"{self.connection.address}{database}{'(TX)' if self.is_in_transaction else ''}>"
+
+    @abstractmethod
+    async def find_node(self, address: Address, name: str) -> Address | None:
+        """Return where to follow a redirect in the reply to a command, or None to show it."""
+
+    def close(self) -> None:
+        """Disconnect. The next command connects again."""
+        self.connection.close()
+
+    async def execute(self, words: list[bytes]) -> Reply:
+        """Return a command's reply, which may be an ErrorReply.
+
+        Raises Refused if the command is not supported, Failed if its transaction has lost the
+        connection, and Unreachable.
+        """
+        names = list_names(words)
+        name = names[0]
+        if not UNSUPPORTED.isdisjoint(names):
+            raise Refused("This prompt cannot run this command. Use redis-cli.")
+        has_multi = self.is_in_transaction
+        is_last = name in ("exec", "reset") or name == ("discard" if has_multi else "unwatch")
+        # A new connection would execute the rest of a transaction at once, and without its WATCH.
+        self._is_lost |= (has_multi or self._has_watch) and not self.connection.is_open
+        if self._is_lost:
+            if is_last or name == "discard":
+                self.is_in_transaction = self._has_watch = self._is_lost = False
+            hint = " End it with DISCARD." if self._is_lost else ""
+            raise Failed(f"The transaction has lost its connection, and was not executed.{hint}")
+        if has_multi and name in ("select", "auth", *STREAMING):
+            raise Refused(f"This prompt cannot run {name.upper()} in a transaction.")
+        try:
+            reply = await self._send(words, name)
+        finally:
+            if is_last:
+                self.is_in_transaction = self._has_watch = False
+        if reply == b"OK":
+            self.is_in_transaction |= name == "multi"
+            self._has_watch |= name == "watch"
+            if name == "select":
+                self.connection.database = int(words[1])
+        return reply
+
+    async def _send(self, words: list[bytes], name: str) -> Reply:
+        await self.connection.connect()
+        (reply,) = await self.connection.pipeline([words], self._extra_timeout)
+        for _ in range(MAX_REDIRECTS):
+            if self.is_in_transaction or self._has_watch:
+                break
+            address = await self._find_destination(reply, name)
+            if address is None:
+                break
+            self.connection.close()
+            self.connection = self.pool.open(address, self._timeout, self.connection.database)
+            await self.connection.connect()
+            asking = [[b"ASKING"]] if reply.code == "ASK" else []
+            *_, reply = await self.connection.pipeline([*asking, words], self._extra_timeout)
+        return reply
+
+    async def _find_destination(self, reply: Reply, name: str) -> Address | None:
+        if not isinstance(reply, ErrorReply) or reply.code not in ("MOVED", "ASK"):
+            return None
+        try:
+            address = read_redirect(reply, self.connection.address)
+        except (IndexError, ValueError):
+            return None
+        return await self.find_node(address, name)
