@@ -50,26 +50,28 @@ MAX_MEMORY_MB: Final = 28.0
 def run(servers: Servers, seconds: float, nodes: int) -> Iterator[Table]:
     """The processor time, memory and start of servers without clients.
 
-    `sentrio up` runs three masters with a replica each, append-only files and three sentinels, and
-    the processor time of all processes counts, including its own. Then it runs the same with Redis
-    and Redis's sentinels. Starts are medians of nine single nodes, until a PING is answered. The
-    cost of gossip is the mean over a cluster of masters.
+    `sentrio up` runs three masters with a replica each, append-only files, three sentinels, a
+    router and the console. The processor time of all these processes counts, and that of their
+    supervisor. It is compared with that of six Redis nodes and three Redis sentinels. Starts are
+    medians of nine single nodes, until a PING is answered. The cost of gossip is the mean over a
+    cluster of masters.
     """
     report_progress("sentrio up")
     with _up(servers.ours, SENTINELS) as document:
-        running = _find_processes(document)
+        supervisor = psutil.Process(document["process_id"])
+        running = [supervisor, *supervisor.children(recursive=True)]
         ours = _measure_share(running, seconds)
         our_memory = _measure_memory(document)
         with _view(document) as viewer:
             viewed = _measure_share([*running, viewer], seconds)
     with _up(servers.redis, 0) as document, ExitStack() as stack:
         watchers = [psutil.Process(each.pid) for each in _monitor(stack, servers.redis, document)]
-        # Redis's cluster would also run without the process that has started it.
-        theirs = _measure_share([*_find_processes(document)[1:], *watchers], seconds)
+        # Redis's cluster needs neither the supervisor, nor our router and console.
+        theirs = _measure_share([*_find_nodes(document), *watchers], seconds)
         their_memory = _measure_memory(document)
     starts = [column_medians(found) for found in run_rounds(_measure_start, servers.pair, STARTS)]
     rows = [
-        Measurement("6 nodes and 3 sentinels", UNIT, ours, theirs, max_ratio(2)),
+        Measurement("all processes of `sentrio up`", UNIT, ours, theirs, max_ratio(2)),
         Measurement("the same with `sentrio top`", UNIT, viewed, theirs),
         Measurement("memory of a node", "MiB", our_memory, their_memory, max_value(MAX_MEMORY_MB)),
         Measurement("processor time until a node answers", "ms", starts[0][0], starts[1][0]),
@@ -106,10 +108,8 @@ def _up(node: list[str], sentinels: int) -> Iterator[dict[str, Any]]:
             subprocess.run(down, check=False, stdout=subprocess.DEVNULL, cwd=folder)
 
 
-def _find_processes(document: dict[str, Any]) -> list[psutil.Process]:
-    """Return the supervisor, the nodes and the sentinels."""
-    servers = [*document["nodes"], *document["sentinels"]]
-    return [psutil.Process(each["process_id"]) for each in (document, *servers)]
+def _find_nodes(document: dict[str, Any]) -> list[psutil.Process]:
+    return [psutil.Process(node["process_id"]) for node in document["nodes"]]
 
 
 def _monitor(
@@ -177,8 +177,7 @@ def _add_up(processes: Sequence[psutil.Process]) -> float:
 
 def _measure_memory(document: dict[str, Any]) -> float:
     """Return the mean resident memory of the nodes in megabytes."""
-    nodes = [psutil.Process(node["process_id"]) for node in document["nodes"]]
-    return statistics.mean(node.memory_info().rss for node in nodes) / MEGABYTE
+    return statistics.mean(node.memory_info().rss for node in _find_nodes(document)) / MEGABYTE
 
 
 def _measure_start(command: list[str]) -> tuple[float, float]:

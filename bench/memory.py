@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
@@ -33,7 +32,6 @@ PER_COMMAND: Final = 100
 COMMANDS_AT_ONCE: Final = 50
 MAX_ACCOUNTING_ERROR_PERCENT: Final = 15
 MAX_EMPTY_RATIO: Final = 3.0
-SETTLING_SECONDS: Final = 12.0  # until a server has released what only its start needed
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,9 +163,10 @@ def _grow(command: list[str], batches: list[list[bytes]], count: int) -> tuple[f
 def run(servers: Servers, elements: int, rounds: int) -> Iterator[Table]:
     """Memory per key or element.
 
-    The figure is the growth in the resident memory of a new process, divided by the number of keys
-    or elements. Keys, members and values have about a dozen bytes each. The error of `used_memory`,
-    which `maxmemory` limits, is how far its growth is from that of the resident memory.
+    The figure is the growth in the resident memory of a new standalone server, divided by the
+    number of keys or elements. Keys, members and values have about a dozen bytes each. The error of
+    `used_memory`, which `maxmemory` limits, is how far its growth is from that of the resident
+    memory. The resident memory of an empty server includes its code, which processes share.
     """
     sizes, errors = [], []
     for shape in SHAPES:
@@ -187,6 +186,5 @@ def run(servers: Servers, elements: int, rounds: int) -> Iterator[Table]:
 
 def _measure_empty(commands: Commands) -> Measurement:
     with ServerProcess(commands[0]) as ours, ServerProcess(commands[1]) as theirs:
-        time.sleep(SETTLING_SECONDS)
         sizes = [psutil.Process(each.pid).memory_info().rss / 2**20 for each in (ours, theirs)]
     return Measurement("resident memory", "MiB", sizes[0], sizes[1], max_ratio(MAX_EMPTY_RATIO))

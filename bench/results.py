@@ -109,7 +109,11 @@ class Table:
 
 @dataclass(slots=True)
 class Result:
-    """One benchmark's options and tables. If it has failed, ``error`` says why."""
+    """One benchmark's options and tables. If it has failed, ``error`` says why.
+
+    ``note`` is added by hand to a published result that replaces the one of its run, and says when
+    and why it was measured again.
+    """
 
     name: str
     description: str
@@ -117,6 +121,7 @@ class Result:
     tables: list[Table] = field(default_factory=list)
     seconds: int = 0
     error: str | None = None
+    note: str = ""
 
     def __getitem__(self, title: str) -> Table:
         return {table.title: table for table in self.tables}[title]

@@ -6,12 +6,10 @@ They accept the arguments of redis-server and redis-sentinel.
 from __future__ import annotations
 
 import gc
-import linecache
 import os
 import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Final
 
 import trio
 
@@ -44,18 +42,9 @@ from sentrio.node.system.log import ROLE_MASTER, ROLE_REPLICA, ROLE_SENTINEL, Lo
 from sentrio.node.system.network import Network, SystemNetwork
 from sentrio.node.system.scheduling import take_short_slices
 from sentrio.node.system.usage import (
-    find_code,
     keep_free_memory,
-    release_code,
-    release_memory,
-    resident_memory,
 )
 from sentrio.node.system.version import REDIS_VERSION, SENTRIO_VERSION
-
-STARTUP_PHASE_SECONDS: Final = 10.0
-"""By this time a new server has usually joined its cluster or found its master."""
-SMALL_SERVER_BYTES: Final = 64 << 20
-"""Only servers with at most this much resident memory release their startup memory."""
 
 # Process titles of forked children, as `ps` shows them.
 _CHILD_TITLES = {
@@ -359,31 +348,12 @@ async def run_server(
     async with trio.open_nursery() as nursery:
         await nursery.start(watch_signals, server)
         nursery.start_soon(collect_garbage)
-        nursery.start_soon(release_startup_memory)
         try:
             await server.run(initialized=initialized, ready=ready)
         except (CannotListen, LoadFailed):
             code = 1
         nursery.cancel_scope.cancel()
     return code
-
-
-async def release_startup_memory() -> None:
-    """Release the code pages and memory that were needed only during startup.
-
-    A server with a large dataset skips this. It would gain little, and the search for code and free
-    memory would block it for a time proportional to the data.
-    """
-    await trio.sleep(STARTUP_PHASE_SECONDS)
-    if resident_memory() > SMALL_SERVER_BYTES:
-        return
-    linecache.clearcache()  # attrs stores the source of what it generates there
-    mappings = set()
-    for mapping in find_code():
-        mappings.add(mapping)
-        await trio.lowlevel.checkpoint()
-    release_code(mappings)
-    release_memory()
 
 
 async def collect_garbage() -> None:

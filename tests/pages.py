@@ -74,7 +74,7 @@ def list_command_lines(page: Path) -> list[CommandLine]:
         else:
             continue
         for number, command, output in commands:
-            if _PROMPT.match(output):  # test_getting_started.py compares what redis-cli answers
+            if _PROMPT.match(output):  # test_getting_started.py compares what the prompt answers
                 output = ""
             # The script installs the program, and runs it or the tests.
             command = _RUN.sub("sentrio", re.sub(r"^\./run(?= *(#|$))", "./run up", command))

@@ -125,6 +125,7 @@ sentrio() {
             esac
             kill -0 "$server" || { cat "$log" && return 1; }
             ;;
+        cli) command sentrio "$@" ;;
         *)
             printf 'y\ny\n' | command sentrio "$@"
             ;;

@@ -40,6 +40,14 @@ Block = str | Chart
 """A chart, or a paragraph of Markdown."""
 
 
+class Section(NamedTuple):
+    """A heading, the deployment that its figures were measured on, and what writes its text."""
+
+    title: str
+    deployment: str
+    describe: Callable[[Result], Iterator[Block]]
+
+
 def write_files(run: Run) -> dict[str, str]:
     """Return the page and its charts, by their paths below `docs/`."""
     blocks = [*_introduce(run)]
@@ -57,10 +65,13 @@ def _introduce(run: Run) -> Iterator[Block]:
     yield "# Performance"
     yield "<!-- Generated from performance.json by `python -m docs.pages`. Do not edit. -->"
     yield f"""
-        This page compares Sentrio with Redis {redis} and Valkey {valkey}. All its figures are from
-        [one run](performance.json) of `./run bench publish`: commit `{run.commit}`{changes} on
+        This page compares Sentrio with Redis {redis} and Valkey {valkey}. Unless a section says
+        otherwise, its figures are from [one run](performance.json) of `./run bench publish`: commit `{run.commit}`{changes} on
         Python {python}, measured on {run.date} on {machine["cores"]} cores of
         {machine["processor"]} with {machine["memory"]} of memory and {machine["system"]}."""
+    yield """
+        **Most sections measure a single node, and each names its deployment.** A whole cluster
+        behind its router, as `sentrio up` starts it, [costs much more](reference/cost.md)."""
     yield """
         Servers and clients share those cores and talk over loopback, and the servers take turns.
         Expect the ratios to carry over to your hardware better than the absolute figures, and treat
@@ -68,7 +79,7 @@ def _introduce(run: Run) -> Iterator[Block]:
         that were missed, and ends with the method and all measurements."""
     rows = []
     for result in run:
-        title, _ = SECTIONS[result.name]
+        title = SECTIONS[result.name].title
         met, missed = result.count_targets()
         link = f"[{title}](#{title.lower().replace(' ', '-')})"
         rows.append([link + (" (failed)" if result.error else ""), str(met), str(missed)])
@@ -76,8 +87,9 @@ def _introduce(run: Run) -> Iterator[Block]:
 
 
 def _write_section(result: Result) -> Iterator[Block]:
-    title, describe = SECTIONS[result.name]
+    title, deployment, describe = SECTIONS[result.name]
     yield f"## {title}"
+    yield f"*Measured on {deployment}.* {result.note}"
     if result.error:
         yield f"**This benchmark failed, so its results are incomplete.** `{result.error}`"
     else:
@@ -115,8 +127,8 @@ def _describe_cpu(result: Result) -> Iterator[Block]:
         A server executes commands on one thread, so its processor time per request decides how much
         one shard can serve. The benchmark has {len(ranked)} workloads: everyday commands, and the
         recorded traffic of real applications. Each is compared with whichever of Redis and Valkey
-        is faster at it. In the geometric mean, **Sentrio needs {plain} their time** as a standalone
-        server, {replicated} with an append-only file and a replica, and {clustered} in cluster
+        is faster at it. In the geometric mean, **one Sentrio node needs {plain} their time** as a
+        standalone server, {replicated} with an append-only file and a replica, and {clustered} in cluster
         mode."""
     title = "Processor time per request, relative to the faster of Redis and Valkey"
     yield Chart("cpu", title, draw_ratios(title, setups, "one workload"))
@@ -302,17 +314,49 @@ def _describe_reshard(result: Result) -> Iterator[Block]:
 
 
 # By the name of the benchmark.
-SECTIONS: Final[dict[str, tuple[str, Callable[[Result], Iterator[Block]]]]] = {
-    "cpu": ("Processor time per request", _describe_cpu),
-    "throughput": ("Throughput and latency", _describe_throughput),
-    "failover": ("Failover", _describe_failover),
-    "sync-replication": ("Synchronous replication", _describe_sync_replication),
-    "router": ("The router", _describe_router),
-    "slow-reads": ("Slow reads", _describe_slow_reads),
-    "memory": ("Memory", _describe_memory),
-    "fragmentation": ("Memory that comes back", _describe_fragmentation),
-    "restore": ("Backup and restore", _describe_restore),
-    "reshard": ("Moving slots", _describe_reshard),
+SECTIONS: Final = {
+    "cpu": Section(
+        "Processor time per request",
+        "one node, without a router, sentinels or synchronous replication",
+        _describe_cpu,
+    ),
+    "throughput": Section(
+        "Throughput and latency", "one standalone node without persistence", _describe_throughput
+    ),
+    "failover": Section(
+        "Failover",
+        "a master with a replica, and on three such shards, with synchronous replication and three "
+        "sentinels. Only the last setup has a router",
+        _describe_failover,
+    ),
+    "sync-replication": Section(
+        "Synchronous replication",
+        "one master with a replica and three sentinels, without a router or append-only files",
+        _describe_sync_replication,
+    ),
+    "router": Section(
+        "The router",
+        "a router in front of one node for GET, and in front of shards with synchronous replicas "
+        "and append-only files for the rest",
+        _describe_router,
+    ),
+    "slow-reads": Section(
+        "Slow reads",
+        "one node in cluster mode, directly and through a router",
+        _describe_slow_reads,
+    ),
+    "memory": Section("Memory", "one standalone node", _describe_memory),
+    "fragmentation": Section(
+        "Memory that comes back", "one node without persistence", _describe_fragmentation
+    ),
+    "restore": Section(
+        "Backup and restore",
+        "three masters, without replicas or persistence unless stated",
+        _describe_restore,
+    ),
+    "reshard": Section(
+        "Moving slots", "two masters without replicas, persistence or a router", _describe_reshard
+    ),
 }
 
 

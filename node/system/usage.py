@@ -10,7 +10,7 @@ import resource
 import sys
 import time
 import zlib
-from collections.abc import Callable, Iterator, Set
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -19,7 +19,6 @@ from sentrio.node.system.heap import measure_heap
 _PAGE: Final = os.sysconf("SC_PAGE_SIZE")
 _STATUS: Final = Path("/proc/self/statm")
 _PERIOD_NS: Final = 100_000_000
-_MADV_DONTNEED: Final = 4
 _PR_SET_THP_DISABLE: Final = 41
 # Options of mallopt, and how much free memory the C heap keeps.
 _M_TRIM_THRESHOLD: Final = -1
@@ -88,39 +87,6 @@ def _libc_function(name: str) -> Callable[..., int] | None:
     except (OSError, AttributeError):
         return None
     return function
-
-
-def find_code() -> Iterator[bytes]:
-    """Yield the mappings of programs and libraries, as lines of /proc/self/maps, on Linux.
-
-    This takes some milliseconds, so the caller can do other work in between.
-    """
-    mapping = b""
-    with contextlib.suppress(OSError), Path("/proc/self/smaps").open("rb") as rows:
-        # A mapping's first line has its addresses, its permissions and its file.
-        for row in rows:
-            words = row.split(maxsplit=5)
-            if not words[0].endswith(b":"):
-                is_code = len(words) > 5 and words[5].startswith(b"/") and b"w" not in words[1]
-                mapping = row if is_code else b""
-            elif words[0] == b"Anonymous:" and mapping and words[1] == b"0":
-                # Pages that have been changed, such as tables of addresses, would be lost.
-                yield mapping
-
-
-def release_code(mappings: Set[bytes]) -> None:
-    """Drop the resident pages of the mappings from :func:`find_code` that still exist.
-
-    Most of them were only needed to start the process, but would count as its memory. A page that
-    is used again is mapped back in from the page cache, if it is still there.
-    """
-    advise = _libc_function("madvise") if mappings else None
-    if advise is None:
-        return
-    with contextlib.suppress(OSError):
-        for row in mappings & set(Path("/proc/self/maps").read_bytes().splitlines(keepends=True)):
-            start, end = (int(word, 16) for word in row.partition(b" ")[0].split(b"-"))
-            advise(ctypes.c_void_p(start), ctypes.c_size_t(end - start), _MADV_DONTNEED)
 
 
 def keep_free_memory() -> None:

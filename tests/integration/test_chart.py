@@ -72,6 +72,7 @@ def test_directives_reach_the_servers() -> None:
     assert config.integer("maxclients") == 2_000_000
     assert config.boolean("lazyfree-lazy-expire")
     assert config.formatted("save") == b"900 1"
+    assert not config.boolean("cluster-require-full-coverage")
     assert config.text("cluster-secret") == "secret"  # for a Secret with a password alone
     assert list(config.values("sync-sentinels")) == [
         f"shop-sentrio-sentinel-{number}.shop-sentrio-sentinel.default.svc:26379"

@@ -34,9 +34,10 @@ LINES: Final = [*(line for page in SANDBOXED for line in list_command_lines(page
 # Pages that share a sandbox, in this order. Each other page has its own.
 TOGETHER: Final = (
     (
-        *("README.md", "docs/reference/up.md", "sentrio --help"),
+        *("README.md", "docs/README.md", "docs/reference/up.md", "sentrio --help"),
         *("sentrio chaos --help", "docs/reference/chaos.md"),
     ),
+    ("docs/reference/cli.md", "sentrio cli --help"),
     ("sentrio node --help", "sentrio sentinel --help"),
     (*dict.fromkeys(line.page for line in EXAMPLES if line.page.startswith("sentrio cluster ")),),
 )

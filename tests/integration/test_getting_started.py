@@ -1,16 +1,16 @@
-"""The first page's examples with redis-cli and redis-py work as shown, through a router."""
+"""The first page's examples with `sentrio cli` and redis-py work as shown, and need only Python."""
 
 from __future__ import annotations
 
 import ast
 import re
 import subprocess
+from typing import Any
 
-import redis
-
-from sentrio.testing import Cluster, ServerProcess, scale_timeout
-from tests.conftest import require_program
+from sentrio.cluster.operator.deployment.local.plan import FIRST_PORT, SENTINEL_PORT_OFFSET
+from sentrio.testing import SENTRIO, Cluster, scale_timeout
 from tests.installation import ROOT
+from tests.pages import list_command_lines
 
 PAGE = ROOT / "docs/tutorial/getting-started.md"
 PROMPT = re.compile(r"^127\.0\.0\.1:6379(?:\[\d+\])?(?:\(TX\))?> ", re.MULTILINE)
@@ -27,33 +27,44 @@ def test_tour(sentrio_cluster: Cluster) -> None:
     assert sessions
     for session in sessions:
         before, *exchanges = PROMPT.split(session)
-        assert before.startswith("$ redis-cli"), before
+        assert before == "$ sentrio cli\n"
         requests, replies = zip(
             *[exchange.split("\n", maxsplit=1) for exchange in exchanges], strict=True
         )
-        options = before.split()[2:]
         done = subprocess.run(
-            [require_program("redis-cli"), "-p", str(router.port), "--no-raw", *options],
+            [*SENTRIO, "cli", "-p", str(router.port), "--no-raw"],
             input="\n".join(requests) + "\n",
             capture_output=True,
             text=True,
             timeout=scale_timeout(60),
             check=False,
         )
-        # redis-cli ends an error with an empty line when it is not interactive.
-        assert done.stdout.replace("\n\n", "\n") == "".join(replies), done.stdout
-    check_program(router)
+        assert done.stdout == "".join(replies), done.stderr
+    check_program("redis.Redis(", f"redis.Redis(port={router.port}, ")
 
 
-def check_program(router: ServerProcess) -> None:
-    """Check the example with redis-py, which uses the data of the examples before it."""
-    (program,) = find_blocks("python")
-    setup, _, calls = program.partition("\n\n")
-    assert setup == "import redis"
-    start, *lines = calls.splitlines()
-    assert start == "db = redis.Redis(decode_responses=True)"
-    with redis.Redis(port=router.port, decode_responses=True) as db:
-        for line in lines:
-            call, _, reply = line.partition("#")
-            # `eval` is safe here: the text comes from the page.
-            assert eval(call, {"db": db}) == ast.literal_eval(reply.strip()), line
+def test_the_sentinel_example_reaches_all_masters(sentrio_cluster: Cluster) -> None:
+    check_program(str(FIRST_PORT + SENTINEL_PORT_OFFSET), str(sentrio_cluster.sentinels[0].port))
+
+
+def test_no_command_of_the_tutorial_needs_redis_programs() -> None:
+    pages = PAGE.parent.glob("*.md")
+    lines = [line for page in pages for line in list_command_lines(page)]
+    assert lines
+    assert [str(line) for line in lines if "redis-" in line.text] == []
+
+
+def check_program(old: str, new: str) -> None:
+    """Run the Python example that contains ``old``, with ``new`` in its place.
+
+    A comment after an expression shows its value.
+    """
+    (program,) = (block for block in find_blocks("python") if old in block)
+    assert "#" in program
+    names: dict[str, Any] = {}
+    for line in program.replace(old, new).splitlines():
+        code, _, value = line.partition("#")
+        if value:
+            assert eval(code, names) == ast.literal_eval(value.strip()), line
+        else:
+            exec(code, names)

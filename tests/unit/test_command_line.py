@@ -73,6 +73,9 @@ def test_what_is_refused(option: str) -> None:
     ("words", "text"),
     [
         ("clutser", "No such command 'clutser'. Did you mean 'cluster'?"),
+        ("stop", "No such command 'stop'. Did you mean 'down'?"),
+        ("start", "Did you mean 'up'?"),
+        ("check", "Did you mean 'cluster check'?"),
         ("cluster chekc", "No such command 'chekc'."),
         ("nothing-like-it", "No such command 'nothing-like-it'."),
         ("up --shard 2", "No such option or directive: --shard. Did you mean --shards?"),

@@ -126,6 +126,7 @@ def test_command_lines_are_those_of_a_node(names: tuple[str, ...]) -> None:
         if wanted:
             assert config.boolean("cluster-enabled")
             assert config.boolean("cluster-replica-no-failover")
+            assert not config.boolean("cluster-require-full-coverage")
             assert config.text("cluster-announce-hostname") == name
             assert config.formatted("cluster-announce-for").endswith(b" 0.0.0.0/0 10.0.0.1 *")
             assert f"{name}:{port}" in wanted.split()

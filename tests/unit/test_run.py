@@ -94,6 +94,14 @@ def test_it_installs_once_and_passes_arguments_on(checkout: Checkout) -> None:
     assert (checkout.stdout, checkout.stderr) == ("sentrio up --shards 5\n", "")
 
 
+@pytest.mark.parametrize(
+    ("words", "expected"), [("--port 7100", "up --port 7100"), ("--version", "--version")]
+)
+def test_options_without_a_command_go_to_up(checkout: Checkout, words: str, expected: str) -> None:
+    checkout.run(*words.split())
+    assert checkout.stdout == f"sentrio {expected}\n"
+
+
 def test_only_changed_sources_are_installed_again(checkout: Checkout) -> None:
     checkout.run()
     checkout.write("server.py", "")

@@ -22,7 +22,11 @@ SCRIPTS: Final = frozenset(["eval", "evalsha", "eval_ro", "evalsha_ro", "fcall",
 
 
 class Client(PromptSession):
-    """Waits for replies without a time limit. ``is_raw``: print them for scripts."""
+    """Waits for replies without a time limit. ``is_raw``: print them for scripts.
+
+    The connection may be used by several calls of `trio.run`, one after the other. The line editor
+    runs between them, on an event loop of its own.
+    """
 
     def __init__(self, pool: NodePool, database: int, is_raw: bool) -> None:
         super().__init__(pool, pool.entry, pool.timeout, math.inf)
@@ -38,6 +42,10 @@ class Client(PromptSession):
             return None
         ranges = parse_slot_map(slots, self.connection.address.host)
         return address if any(address in nodes for _, _, nodes in ranges) else None
+
+    async def disconnect(self) -> None:
+        """Call :meth:`close`, which works only while trio runs."""
+        self.close()
 
     async def fetch_commands(self) -> dict[str, CommandHelp]:
         """Return the help for the server's commands, or nothing if the server does not give it."""

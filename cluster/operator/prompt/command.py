@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import closing
 from functools import partial
 from typing import Any
 
@@ -99,7 +98,8 @@ def cli(
 
 
 def _work(clients: Sequence[Client], words: Sequence[str]) -> int:
-    with closing(trio.run(_connect, clients)) as client:
+    client = trio.run(_connect, clients)
+    try:
         if words:
             return trio.run(_run_all, client, [list(map(os.fsencode, words))])
         if not is_interactive():
@@ -109,6 +109,8 @@ def _work(clients: Sequence[Client], words: Sequence[str]) -> int:
 
         interact(client)
         return EXIT_DONE
+    finally:
+        trio.run(client.disconnect)
 
 
 async def _connect(clients: Sequence[Client]) -> Client:

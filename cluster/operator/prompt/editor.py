@@ -85,5 +85,5 @@ def _run(client: Client, words: list[bytes]) -> None:
         trio.run(client.run, words)
     except KeyboardInterrupt:
         # Closing is the only way to end a blocked command or a subscription.
-        client.close()
+        trio.run(client.disconnect)
         click.echo()

@@ -48,6 +48,7 @@ EXIT_CODES = {
 RISKS = (
     "placement",
     "no-failover",
+    "coverage",
     "persistence",
     "password",
     "settings",

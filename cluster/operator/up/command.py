@@ -353,6 +353,7 @@ async def query_running(
     log(f"The cluster is ready. Connect with: {document['connect']['command']}")
     if document["router"]:
         log(f"Without cluster support: {document['router']['command']}")
+    log(f"For a prompt: sentrio cli{describe_folder(folder)}")
     if document["console"]:
         log(f"In a browser: {document['console']}")
     log(describe_next_steps(folder))

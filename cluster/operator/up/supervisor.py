@@ -293,6 +293,7 @@ class ClusterSupervisor:
         self.log(f"Connect with: {plan.connect_command(self.folder)}")
         if plan.router:
             self.log(f"Without cluster support: {plan.router_command(self.folder)}")
+        self.log(f"For a prompt: sentrio cli{describe_folder(self.folder)}")
         for console in self._consoles:
             if await await_console(console):
                 self.log(f"In a browser: {plan.console_url}")

@@ -121,6 +121,7 @@ def test_the_files_of_a_host(tmp_path: Path) -> None:
     config = make_config()
     config.read_text(files["node-7001.conf"].replace(b"/var/lib/sentrio/node-7001", b"/"), "file")
     assert config.boolean("sync-replication")
+    assert not config.boolean("cluster-require-full-coverage")
     assert config.text("requirepass") == config.text("masterauth") == password
     assert config.text("cluster-secret") not in ("", password)
     assert os.access(folder / HOSTS[1] / "install", os.X_OK)

@@ -105,6 +105,7 @@ def test_zones_count_in_place_of_hosts() -> None:
 @pytest.mark.parametrize(
     ("changes", "expected"),
     [
+        ({"cluster-require-full-coverage": "yes"}, "one shard without a master stops all"),
         ({"appendonly": "no"}, "persistence: Nothing is saved on"),
         ({"appendonly": "no", "save": "60 1"}, "persistence: There are only snapshots"),
         ({"cluster-secret": ""}, "password: Anyone who can reach the cluster bus"),

@@ -1,0 +1,103 @@
+"""`sentrio cli`, from scripts and on a terminal, at a cluster with a password and TLS."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from sentrio.testing import SENTRIO, Cluster, scale_timeout
+from tests.consoles import running_up
+from tests.terminals import on_terminal
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    """The key `a` belongs to the second master, and `b` to the first."""
+    with Cluster(shards=2, replicas=0, sentinels=0, password="secret", tls=True) as cluster:
+        yield cluster
+
+
+def run(*words: str, text: bytes = b"", folder: Path | None = None) -> tuple[int, bytes, bytes]:
+    """Return the exit code, the output and the errors."""
+    done = subprocess.run(
+        [*SENTRIO, "cli", *words],
+        input=text,
+        capture_output=True,
+        cwd=folder,
+        timeout=scale_timeout(60),
+        check=False,
+    )
+    return done.returncode, done.stdout, done.stderr
+
+
+def make_url(cluster: Cluster) -> str:
+    return cluster.access.make_url(cluster[0].port)
+
+
+def test_arguments_are_one_command_in_the_database_of_the_url(cluster: Cluster) -> None:
+    url = make_url(cluster).replace("/0?", "/3?")
+    assert run("-u", url, "RPUSH", "a", "x y", "--raw") == (0, b"2\n", b"")
+    assert run("-u", make_url(cluster), "-n", "3", "LRANGE", "a", "0", "-1")[1] == b"x y\n--raw\n"
+
+
+def test_piped_lines_keep_their_login_across_redirects(cluster: Cluster) -> None:
+    lines = b'PING\nAUTH secret\nSET a "\\x00\xff"\n\nSET b 1\nGET a\n'
+    code, output, errors = run("-u", make_url(cluster).replace(":secret@", ""), text=lines)
+    assert (code, output) == (1, b"OK\nOK\nOK\n\x00\xff\n")
+    assert errors.startswith(b"NOAUTH")
+
+
+def test_a_script_is_redirected_only_to_the_nodes_of_the_cluster(cluster: Cluster) -> None:
+    lines = b'EVAL "return 7" 1 a\nEVAL "return {err=ARGV[1]}" 0 "MOVED 1 127.0.0.1:1"\n'
+    assert run("-u", make_url(cluster), text=lines) == (1, b"7\n", b"MOVED 1 127.0.0.1:1\n")
+
+
+def test_a_wrong_password_ends_it(cluster: Cluster) -> None:
+    code, _, errors = run("-u", make_url(cluster).replace("secret", "wrong"), "PING")
+    assert (code, b"authentication failed" in errors) == (3, True)
+
+
+def test_the_prompt_completes_confirms_and_is_interrupted(cluster: Cluster, tmp_path: Path) -> None:
+    node = cluster[0]
+    node.call("SET", "b", "kept")
+    words = [*SENTRIO, "cli", "-u", make_url(cluster)]
+    variables = {**os.environ, "TERM": "xterm", "PROMPT_TOOLKIT_NO_CPR": "1"}
+    with on_terminal(words, variables, tmp_path) as terminal:
+
+        def enter(keys: str, answer: str) -> None:
+            terminal.type(keys)
+            terminal.wait_for(answer)
+
+        prompt = f"{node.endpoint}>"
+        terminal.wait_for(prompt)
+        enter("flushal\t", "FLUSHALL")
+        enter("\r", "Run FLUSHALL? [y/N]")
+        enter("\r", prompt)
+        assert node.call("GET", "b") == "kept"
+        enter("SELECT 2\r", "[2]>")
+        enter("SUBSCRIBE news\r", "1) subscribe")
+        node.call("PUBLISH", "news", "\x1b[2Jhello")
+        terminal.wait_for("3) \\x1b[2Jhello")
+        enter("\x03", "[2]>")
+        enter("MONITOR\r", "OK")
+        node.call("ECHO", "watched")
+        terminal.wait_for('"watched"')
+        enter("\x03", "[2]>")
+        terminal.type("BLPOP b 0\r")
+        cluster.wait_until(lambda: node.info("clients")["blocked_clients"] == "1")
+        enter("\x03", "[2]>")
+        enter("CLIENT INFO\r", "db=2")
+        terminal.wait_for("\x1b[?2004h")  # the line editor has the terminal again
+        terminal.type("\x04")
+        assert terminal.wait() == 0
+
+
+def test_it_finds_the_router_and_the_password_of_up(tmp_path: Path) -> None:
+    options = ("--port=auto", "--shards=1", "--replicas=0", "--sentinels=1", "--console=no")
+    with running_up(tmp_path / "sentrio-cluster", *options, "--tls", "--password=secret"):
+        # Only a router accepts keys in two slots.
+        assert run("MSET", "a", "1", "b", "2", folder=tmp_path) == (0, b"OK\n", b"")
