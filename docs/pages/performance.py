@@ -66,9 +66,10 @@ def _introduce(run: Run) -> Iterator[Block]:
     yield "<!-- Generated from performance.json by `python -m docs.pages`. Do not edit. -->"
     yield f"""
         This page compares Sentrio with Redis {redis} and Valkey {valkey}. Unless a section says
-        otherwise, its figures are from [one run](performance.json) of `./run bench publish`: commit `{run.commit}`{changes} on
-        Python {python}, measured on {run.date} on {machine["cores"]} cores of
-        {machine["processor"]} with {machine["memory"]} of memory and {machine["system"]}."""
+        otherwise, its figures are from [one run](performance.json) of `./run bench publish`: commit
+        `{run.commit}`{changes} on Python {python}, measured on {run.date} on {machine["cores"]}
+        cores of {machine["processor"]} with {machine["memory"]} of memory and
+        {machine["system"]}."""
     yield """
         **Most sections measure a single node, and each names its deployment.** A whole cluster
         behind its router, as `sentrio up` starts it, [costs much more](reference/cost.md)."""
@@ -128,8 +129,8 @@ def _describe_cpu(result: Result) -> Iterator[Block]:
         one shard can serve. The benchmark has {len(ranked)} workloads: everyday commands, and the
         recorded traffic of real applications. Each is compared with whichever of Redis and Valkey
         is faster at it. In the geometric mean, **one Sentrio node needs {plain} their time** as a
-        standalone server, {replicated} with an append-only file and a replica, and {clustered} in cluster
-        mode."""
+        standalone server, {replicated} with an append-only file and a replica, and {clustered} in
+        cluster mode."""
     title = "Processor time per request, relative to the faster of Redis and Valkey"
     yield Chart("cpu", title, draw_ratios(title, setups, "one workload"))
     familiar = [standalone[name] for name in FAMILIAR_REQUESTS]
