@@ -52,6 +52,7 @@ class FailureDetector:
         # Of the masters with slots: how many are neither PFAIL nor FAIL, and how many are FAIL.
         self._reachable = 0
         self._failed_owners = 0
+        self.is_in_minority = False  # it reaches no majority of those masters, but may still be up
 
     # PFAIL.
 
@@ -190,7 +191,8 @@ class FailureDetector:
         if settings.require_full_coverage:
             up = state.assigned == SLOTS and not self._failed_owners
         needs_majority = self._needs_majority()
-        is_cut_off = needs_majority and not self.has_majority
+        self.is_in_minority = self._reachable < state.size // 2 + 1
+        is_cut_off = needs_majority and self.is_in_minority
         if is_cut_off:
             up = False
             self._minority_at = now
@@ -204,11 +206,6 @@ class FailureDetector:
         if is_cut_off:
             machine.log("notice", "Cluster is currently down: I am part of a minority partition.")
         state.up = up
-
-    @property
-    def has_majority(self) -> bool:
-        """Whether this node reaches a majority of the masters with slots."""
-        return self._reachable >= self._state.size // 2 + 1
 
     def _needs_majority(self) -> bool:
         """Return whether this node must stop serving while it reaches only a minority."""
@@ -232,7 +229,7 @@ class FailureDetector:
         """Whether a replica may have taken over this master's slots without its knowledge."""
         if not self._state.myself.slot_count:
             return False
-        return not self.has_majority if self._state.up else self._is_rejoining
+        return self.is_in_minority if self._state.up else self._is_rejoining
 
     @property
     def may_lack_data(self) -> bool:

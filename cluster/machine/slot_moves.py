@@ -664,7 +664,7 @@ class SlotMoves:
         target = self._state.find(move.target)
         if self._machine.shard.is_frozen:
             return
-        reaches_majority = self._state.up and self._machine.failures.has_majority
+        reaches_majority = self._state.up and not self._machine.failures.is_in_minority
         if target is None or (target.flags & (FAIL | PFAIL) and reaches_majority):
             self.keep_slots(move, NOT_CLAIMED)
         elif not move.probed_at:

@@ -432,7 +432,7 @@ def test_the_playground_outlasts_its_faults(tmp_path: Path) -> None:
         visitor.confirm(f"/confirm/kill?server={router}")
         visitor.wait_for("/", f"{router} router down")
         for address in (node, router):
-            visitor.confirm(f"/confirm/start?server={address}")
+            visitor.post(f"/playground/start?server={address}")
         visitor.wait_for("/", "All keys are served")
         visitor.wait_for("/", f"{router} router up")
 

@@ -167,7 +167,7 @@ def test_every_page_is_accessible(page: Page, deployment: Deployment, axe: str) 
     deployment.client.hset("a-rather-long-name" * 5, "field", "value" * 100)
     server = f"/servers/{deployment.node}"
     ready = {
-        "/": "All nodes are on the host",
+        "/": "No findings",
         "/?map=load": "The heaviest",
         "/failovers": "Timeline",
         "/keys?pattern=a-*": "a-rather-long-name",

@@ -24,7 +24,7 @@ async def kill_second_shard(cluster: TwoShards) -> None:
     for node in cluster.second:
         node.crash(power=False)
     detectors = [get_machine(node).failures for node in cluster.first]
-    await cluster.wait_until(lambda: not any(each.has_majority for each in detectors))
+    await cluster.wait_until(lambda: all(each.is_in_minority for each in detectors))
 
 
 def test_the_shard_serves_through_a_failover_and_a_restart_of_all_its_nodes() -> None:
