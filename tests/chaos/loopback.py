@@ -21,7 +21,7 @@ from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.system.network import SystemNetwork
 from sentrio.testing import SENTRIO, ServerProcess, free_port, scale_timeout
 from sentrio.testing.proxy import CLIENTS, Proxy
-from tests.workload.platform import CONFIG_FILE, Contents, Program
+from tests.workload.platform import CONFIG_FILE, NODE_OPTIONS, Contents, Program
 
 
 class Host(ServerProcess):
@@ -34,6 +34,7 @@ class Host(ServerProcess):
         self._is_router = program == "router"
         if program == "node":
             self.directives += [
+                *NODE_OPTIONS,
                 *("--cluster-port", str(platform.inner_ports[platform.bus_port])),
                 *("--cluster-announce-port", str(platform.port)),
                 *("--cluster-announce-bus-port", str(platform.bus_port)),

@@ -33,7 +33,7 @@ from tests.simulation.process import PORT, Process
 from tests.simulation.sockets import HostNetwork
 from tests.simulation.timeline import Timeline
 from tests.simulation.trace import Trace
-from tests.workload.platform import Broken, Contents, Program, compare_data
+from tests.workload.platform import NODE_OPTIONS, Broken, Contents, Program, compare_data
 from tests.workload.rounds import Workload, draw_deployment
 from tests.workload.search_rounds import SearchWorkload, SyncSearchWorkload
 from tests.workload.sync_rounds import (
@@ -115,7 +115,9 @@ class Simulation:
     def create(self, name: str, program: Program) -> Node | Helper:
         draw = random.Random(self._draw.random())
         kind = Node if program == "node" else Helper
-        options = OFFLOADING if self.offloads_reads and program == "node" else ()
+        options: tuple[str, ...] = ()
+        if program == "node":
+            options = (*NODE_OPTIONS, *(OFFLOADING if self.offloads_reads else ()))
         process = kind(name, self._timeline, self._network, draw, self.note, options)
         self.processes.append(process)
         process.host = f"10.0.0.{len(self.processes)}"

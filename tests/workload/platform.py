@@ -11,6 +11,8 @@ from sentrio.node.system.network import Connector
 Program = Literal["node", "router", "sentinel"]
 
 CONFIG_FILE: Final = "sentrio.conf"
+NODE_OPTIONS: Final = ("--maxmemory", "0")
+"""Each node starts with these, since CONFIG REWRITE may have saved a fault's temporary limit."""
 
 
 class Broken(AssertionError):

@@ -13,6 +13,7 @@ import random
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from functools import partial
+from itertools import chain
 from typing import ClassVar, Final
 
 import trio
@@ -141,12 +142,13 @@ class Workload:
         """Return the journals when the servers have recovered, and all replicas have them."""
         deployment = self._deployment
         await deployment.check_health()
+        await self._resume_logs()
         journals: dict[bytes, list[bytes]] = {}
         for tag, shard in deployment.homes.items():
             master = deployment.get_master(shard)
             *_, (journal, done, queue, _) = await deployment.ask(
                 master,
-                ("CONFIG", "SET", "maxmemory", 0),  # a node may have restarted with a limit
+                ("CONFIG", "SET", "maxmemory", 0),  # a fault may have failed to lift its limit
                 ("MULTI",),
                 *(("LRANGE", tag + name, 0, -1) for name in (JOURNAL, DONE, QUEUE)),
                 ("SADD", tag + MEMBERS, *sorted(MEMBER_NAMES)) if tag == TAGS[0] else ("PING",),
@@ -158,6 +160,16 @@ class Workload:
                 raise Broken(f"{master.name} has lost its function library")
             await self._compare_replicas(master, [node for node in shard if node is not master])
         return journals
+
+    async def _resume_logs(self) -> None:
+        """Switch an append-only file on again if a fault has failed to. Raises NotYet then."""
+        deployment = self._deployment
+        if deployment.persistence != "everysec":
+            return
+        for node in chain.from_iterable(deployment.shards):
+            if deployment.reports[node]["aof_enabled"] == "0":
+                await deployment.call(node, "CONFIG", "SET", "appendonly", "yes")
+                raise NotYet(f"{node.name} is creating its append-only file")
 
     async def _compare_replicas(self, master: Process, replicas: Sequence[Process]) -> None:
         """Raise Broken if a replica differs from its master, and NotYet if it lags behind."""
