@@ -9,13 +9,11 @@
 # The settings are in .env. docs/how-to/docker-compose.md says more. Clients in containers are redirected to the
 # containers' addresses, and all others to the published ports.
 
+# Only node-1 builds the image, because builds of the same tag at the same time can fail. The other
+# services use that image, and must not look for one of the same name in a registry.
 x-image: &image
   image: ${IMAGE:-sentrio:latest}
-  build:
-    context: .
-    dockerfile: deploy/Dockerfile
-    args:
-      BASE_IMAGE: ${BASE_IMAGE:-python:3.12-slim-bookworm}
+  pull_policy: never
 
 x-server: &server
   <<: *image
@@ -84,6 +82,13 @@ x-monitor: &monitor
 services:
   node-1:
     <<: *node
+    pull_policy: missing
+    build:
+      context: .
+      dockerfile: deploy/Dockerfile
+      args:
+        BASE_IMAGE: ${BASE_IMAGE:-python:3.12-slim-bookworm}
+        WHEELS: ${WHEELS:-}
     hostname: node-1
     command: node --port 7001
     environment:

@@ -10,14 +10,17 @@ FROM ${BASE_IMAGE} AS build
 # 1 compiles the core, and fails the build if that fails. 0 needs no compiler, but the server is three
 # to five times slower.
 ARG COMPILE=1
-# A folder with the wheels of a release, `dist` for example. The one that fits is installed, and
-# nothing is compiled. By default, the same wheel is built here.
+# A folder with wheels: `dist` for those of a release, or `build/wheel` for that of `./run`. The one
+# that fits is installed, and nothing is compiled. By default, the same wheel is built here.
 ARG WHEELS=
 RUN set -eux; \
     export DEBIAN_FRONTEND=noninteractive; \
     packages=; \
-    if [ "$COMPILE" = 1 ] && [ -z "$WHEELS" ]; then command -v gcc || packages="gcc libc6-dev"; fi; \
-    command -v python3 || packages="$packages python3 python3-dev python3-venv"; \
+    if [ "$COMPILE" = 1 ] && [ -z "$WHEELS" ]; then \
+        command -v gcc || packages="gcc libc6-dev"; \
+        command -v python3-config || packages="$packages python3-dev"; \
+    fi; \
+    command -v python3 || packages="$packages python3 python3-venv"; \
     if [ -n "$packages" ]; then \
         apt-get update; \
         apt-get install -y --no-install-recommends $packages; \
@@ -29,15 +32,15 @@ RUN set -eux; \
     python3 -m venv /opt/sentrio; \
     if [ "$COMPILE" = 1 ]; then export SENTRIO_COMPILE=1; else export SENTRIO_PURE=1; fi; \
     export PATH="/opt/sentrio/bin:$PATH" PIP_NO_CACHE_DIR=1; \
+    export PIP_CONSTRAINT=/source/constraints.txt PIP_BUILD_CONSTRAINT=/source/constraints.txt; \
     if [ -n "$WHEELS" ]; then \
         pip download --no-deps --no-index --find-links "$WHEELS" --dest /wheel sentrio; \
     else \
         pip wheel --no-deps --wheel-dir /wheel .; \
     fi; \
-    pip install "$(echo /wheel/*.whl)[search]"; \
+    pip install --no-compile "$(echo /wheel/*.whl)[search]"; \
     pip uninstall -y pip; \
-    find /opt/sentrio -name __pycache__ -prune -exec rm -rf {} +; \
-    /opt/sentrio/bin/python -m compileall -q /opt/sentrio/lib; \
+    python -m compileall -q -j 0 /opt/sentrio/lib; \
     install -D -m 755 -t /opt/sentrio/bin deploy/container/sentrio-container; \
     install -D -m 644 -t /opt/sentrio/share deploy/container/*.py
 

@@ -7,11 +7,7 @@
 
 x-image: &image
   image: ${IMAGE:-sentrio:latest}
-  build:
-    context: .
-    dockerfile: deploy/Dockerfile
-    args:
-      BASE_IMAGE: ${BASE_IMAGE:-python:3.12-slim-bookworm}
+  pull_policy: never
 
 x-server: &server
   <<: *image

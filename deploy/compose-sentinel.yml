@@ -5,13 +5,10 @@
 # The servers know each other by host names, since addresses can change. Clients in containers get these
 # names from the sentinels, and all others the published ports on this machine.
 
+# Only redis-1 builds the image, as node-1 does in docker-compose.yml.
 x-image: &image
   image: ${IMAGE:-sentrio:latest}
-  build:
-    context: ..
-    dockerfile: deploy/Dockerfile
-    args:
-      BASE_IMAGE: ${BASE_IMAGE:-python:3.12-slim-bookworm}
+  pull_policy: never
 
 x-server: &server
   <<: *image
@@ -68,6 +65,13 @@ x-monitor: &monitor
 services:
   redis-1:
     <<: *node
+    pull_policy: missing
+    build:
+      context: ..
+      dockerfile: deploy/Dockerfile
+      args:
+        BASE_IMAGE: ${BASE_IMAGE:-python:3.12-slim-bookworm}
+        WHEELS: ${WHEELS:-}
     hostname: redis-1
     command: node --port 6379 --replica-announce-ip redis-1
     environment: *environment

@@ -17,6 +17,7 @@ x-secure: &secure
 services:
   certificates:
     image: ${IMAGE:-sentrio:latest}
+    pull_policy: never
     command: certificates node-1 node-2 node-3 node-4 node-5 node-6 router sentinel-1 sentinel-2 sentinel-3
     environment:
       TLS: /data

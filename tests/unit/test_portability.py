@@ -12,7 +12,7 @@ from sentrio.testing import scale_timeout
 # Remove everything that only Linux has. Libraries are loaded first, since they handle its absence.
 PROGRAM = """
 import errno, importlib, os, pkgutil, resource, select, signal, socket, sys, tempfile
-import click, crcmod.predefined, h11, hiredis, prometheus_client, rich.console, rich.table
+import click, h11, hiredis, prometheus_client, rich.console, rich.table
 import sortedcontainers, trio
 
 GONE = {

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 import pytest
-from crcmod.predefined import mkPredefinedCrcFun
+import anycrc
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -29,7 +29,7 @@ from tests.keyspaces import TYPES
 if TYPE_CHECKING:
     from sentrio.node.native.key_table import Entry
 
-crc16 = mkPredefinedCrcFun("xmodem")
+crc16 = anycrc.Model("CRC16-XMODEM").calc
 
 # --- the slot of a key ---------------------------------------------------------------------------
 
