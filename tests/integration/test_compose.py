@@ -1,102 +1,82 @@
-"""docker-compose.yml with a real Docker engine; skipped if none answers.
+"""The image and docker-compose.yml, on a real container engine (`tests/engines.py`).
 
-`SENTRIO_BASE_IMAGE` names another base image, where no registry can be reached; `SENTRIO_COMPILE=0`
-skips the compiler. test_containers.py tests the programs of the containers without Docker.
+In CI, a machine that cannot run containers fails these tests instead of skipping them.
 """
 
 from __future__ import annotations
 
 import json
 import os
-import shutil
+import re
 import subprocess
-from collections.abc import Iterator, Sequence
-from pathlib import Path
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
 import redis
 import redis.cluster
+from packaging.utils import canonicalize_name
 
 from sentrio.node.client.topology import NodeLine, parse_view
 from sentrio.testing import wait_until
 from tests.conftest import require_program
 from tests.containers import read_compose
+from tests.engines import Docker, NoEngine, open_engine
 from tests.installation import ROOT
+from tests.lock import read_lock
 from tests.wire import Client
 
 PROJECT = "sentrio-under-test"
+IMAGE = "sentrio:under-test"
 LABEL = "label=com.docker.compose"
+WHEEL_FOLDER = "build/wheel"
 LIMIT = 240.0
 KEYS = 300
 
 pytestmark = pytest.mark.timeout(1800)
 
 
-def find_compose() -> list[str]:
-    """Return the command of Compose; skip the test without Compose or a Docker engine."""
-    if shutil.which("docker") is None:
-        pytest.skip("needs Docker")
-    engine = subprocess.run(["docker", "info"], capture_output=True, text=True, check=False)
-    if engine.returncode:
-        pytest.skip(f"no Docker engine answers: {engine.stderr.strip().splitlines()[-1]}")
-    for command in (["docker", "compose"], ["docker-compose"]):
-        if shutil.which(command[0]) is None:
-            continue
-        if subprocess.run([*command, "version"], capture_output=True, check=False).returncode == 0:
-            return command
-    pytest.skip("needs Compose")
-
-
 class Stack:
-    """The services of a compose file, in a project of their own."""
+    """The services of docker-compose.yml, in a project of their own."""
 
-    def __init__(self, command: Sequence[str], *files: str) -> None:
-        options = [word for name in files for word in ("-f", str(ROOT / name))]
-        self._command = [*command, "-p", PROJECT, "--project-directory", str(ROOT), *options]
-        self._environment = {**os.environ, "IMAGE": "sentrio:under-test", "DOWN_AFTER": "3000"}
-        base = os.environ.get("SENTRIO_BASE_IMAGE")
-        if base:
-            self._environment["BASE_IMAGE"] = base
-        self.services = read_compose(files)["services"]
+    def __init__(self, engine: Docker) -> None:
+        self._engine = engine
+        self._services = read_compose(["docker-compose.yml"])["services"]
+        self._variables = engine.variables | {"IMAGE": IMAGE, "BASE_IMAGE": engine.base_image}
 
-    def run(self, *words: str) -> str:
-        """Run a command of Compose, and return its output."""
+    def reuse_wheel(self) -> None:
+        """Let the image install the wheel under test, if `./run` has built one that fits."""
+        tag = "cp{}{}".format(*self._engine.python_version)
+        if any((ROOT / WHEEL_FOLDER).glob(f"*-{tag}-linux_*.whl")):
+            self._variables["WHEELS"] = WHEEL_FOLDER
+
+    def run(self, *command: str, **variables: str) -> str:
+        """Run a command that uses the engine, and return its output."""
         done = subprocess.run(
-            [*self._command, *words],
+            command,
+            stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            env=self._environment,
+            env=self._variables | variables,
             cwd=ROOT,
             check=False,
         )
-        assert done.returncode == 0, f"{words}\n{done.stdout[-4000:]}\n{done.stderr[-4000:]}"
+        assert done.returncode == 0, f"{command}\n{done.stdout[-4000:]}\n{done.stderr[-4000:]}"
         return done.stdout
 
-    def build(self) -> None:
-        """Build the image that all services use."""
-        command = ["docker", "build", "-q", "-f", "deploy/Dockerfile", "-t", "sentrio:under-test"]
-        command += ["--build-arg", f"COMPILE={os.environ.get('SENTRIO_COMPILE', '1')}"]
-        base = self._environment.get("BASE_IMAGE")
-        if base:
-            command += ["--build-arg", f"BASE_IMAGE={base}"]
-        subprocess.run([*command, "."], cwd=ROOT, check=True)
+    def compose(self, *words: str) -> str:
+        """Run a command of Compose, and return its output."""
+        return self.run(*self._engine.compose, "-p", PROJECT, *words)
 
     def find(self, *filters: str) -> list[str]:
         """Return the IDs of the project's containers, without Compose, which is slow."""
         words = [f"--filter={text}" for text in (f"{LABEL}.project={PROJECT}", *filters)]
-        done = subprocess.run(["docker", "ps", "-a", "-q", *words], capture_output=True, check=True)
-        return done.stdout.decode().split()
-
-    def find_service(self, service: str) -> str:
-        """Return the ID of a service's container."""
-        (name,) = self.find(f"{LABEL}.service={service}", f"{LABEL}.oneoff=False")
-        return name
+        return self.run("docker", "ps", "-a", "-q", *words).split()
 
     def inspect(self, service: str) -> dict[str, Any]:
         """Return what `docker inspect` reports of a service's container."""
-        words = ["docker", "inspect", self.find_service(service)]
-        (found,) = json.loads(subprocess.run(words, capture_output=True, check=True).stdout)
+        (name,) = self.find(f"{LABEL}.service={service}", f"{LABEL}.oneoff=False")
+        (found,) = json.loads(self.run("docker", "inspect", name))
         assert isinstance(found, dict)
         return found
 
@@ -106,26 +86,31 @@ class Stack:
         assert isinstance(network["IPAddress"], str)
         return network["IPAddress"]
 
-    def signal(self, service: str, *words: str) -> None:
-        """Run a command of Docker, such as `kill`, on a service's container."""
-        subprocess.run(["docker", *words, self.find_service(service)], check=True)
-
     def await_health(self) -> None:
         """Wait until all servers are healthy."""
-        servers = len(self.services) - 1  # all but the one that forms the cluster
-        # Asking Docker more often would delay the start of the servers.
-        wait_until(
-            lambda: len(self.find("health=healthy")) == servers, "health", LIMIT, interval=1.0
-        )
+
+        def is_healthy() -> bool:
+            for container in {*self.find("status=running")} - {*self.find("health=healthy")}:
+                self._engine.check_health(container)
+            # The service that forms the cluster has exited.
+            return len(self.find("health=healthy")) == len(self._services) - 1
+
+        # Asking the engine more often would delay the start of the servers.
+        wait_until(is_healthy, "health", LIMIT, interval=1.0)
 
 
 @pytest.fixture
 def stack() -> Iterator[Stack]:
-    stack = Stack(find_compose(), "docker-compose.yml")
-    stack.build()
-    stack.run("up", "-d")
-    yield stack
-    stack.run("down", "-v", "--remove-orphans")
+    """The project before its first start. The test runs in the network of its published ports."""
+    try:
+        with open_engine() as engine, engine.enter_network():
+            print(f"The engine is {engine.name}, and the base image {engine.base_image}.")
+            stack = Stack(engine)
+            yield stack
+            print(stack.compose("logs", "--tail=30"))  # pytest shows it after a failure
+            stack.compose("down", "-v", "--remove-orphans", "--timeout=0")
+    except NoEngine as error:
+        (pytest.fail if os.environ.get("CI") == "true" else pytest.skip)(str(error))
 
 
 def rows_of(port: int) -> dict[int, NodeLine]:
@@ -134,17 +119,17 @@ def rows_of(port: int) -> dict[int, NodeLine]:
         return {row.port: row for row in parse_view(client("CLUSTER", "NODES")).lines.values()}
 
 
-def write(start: int) -> None:
+def write() -> None:
     """Write keys from the host, with redis-py."""
     cluster = redis.cluster.RedisCluster(host="127.0.0.1", port=7001)
-    for number in range(start, start + KEYS):
+    for number in range(KEYS):
         assert cluster.set(f"key:{number}", number)
     cluster.close()
 
 
-def check(count: int, port: int) -> None:
+def check(port: int) -> None:
     """Check that redis-cli -c on the host reads all keys, from the node at a port."""
-    requests = "".join(f"GET key:{number}\n" for number in range(count))
+    requests = "".join(f"GET key:{number}\n" for number in range(KEYS))
     done = subprocess.run(
         [require_program("redis-cli"), "-c", "-p", str(port)],
         input=requests,
@@ -153,72 +138,81 @@ def check(count: int, port: int) -> None:
         check=True,
     )
     lines = [line for line in done.stdout.splitlines() if not line.startswith("->")]
-    assert lines == [str(number) for number in range(count)]
+    assert lines == [str(number) for number in range(KEYS)]
 
 
-def check_at_router(count: int) -> None:
+def check_at_router() -> None:
     """Check that a plain client on the host finds all keys at Redis's usual port."""
     with redis.Redis(host="127.0.0.1") as client:
-        assert client.dbsize() == count
-        found = client.mget([f"key:{number}" for number in range(count)])
-    assert found == [b"%d" % number for number in range(count)]
+        found = client.mget([f"key:{number}" for number in range(KEYS)])
+    assert found == [b"%d" % number for number in range(KEYS)]
 
 
-def check_from_container(stack: Stack, count: int) -> None:
-    """Check the same with redis-py in a container."""
+def check_from_container(stack: Stack) -> None:
+    """Check the same with redis-py in a container, which is sent to the containers' addresses."""
     program = (
-        # Before Python 3.11.3, redis.asyncio imports this module; the program does not use it.
-        "import sys, types; m = types.ModuleType('async_timeout'); m.timeout = None;"
-        "sys.modules['async_timeout'] = m;"
         "import redis.cluster; c = redis.cluster.RedisCluster(host='node-2', port=7002);"
-        f"assert all(int(c.get(f'key:{{n}}')) == n for n in range({count}))"
+        f"assert all(int(c.get(f'key:{{n}}')) == n for n in range({KEYS}))"
     )
-    library = Path(redis.__file__).parent
-    stack.run(
-        *("run", "--rm", "--no-deps", "-T", "-e", "PYTHONPATH=/library"),
-        *("-v", f"{library}:/library/redis:ro", "form", "python3", "-c", program),
-    )
+    stack.compose("exec", "-T", "console", "python3", "-c", program)
 
 
-def test_the_life_of_a_cluster(stack: Stack) -> None:
+def check_versions(stack: Stack) -> None:
+    """Check that the image has only the locked versions of libraries."""
+    program = "import importlib.metadata as m; [print(d.name, d.version) for d in m.distributions()]"
+    listed = stack.compose("exec", "-T", "console", "python3", "-c", program)
+    installed = {canonicalize_name(name): v for name, v in map(str.split, listed.splitlines())}
+    locked = {(pin.name, str(pin.specifier)) for pin in read_lock()}
+    unlocked = {name for name, version in installed.items() if (name, f"=={version}") not in locked}
+    # Python 3.11 puts setuptools into every virtual environment.
+    assert unlocked - {"setuptools"} == {"sentrio"}
+
+
+def start(stack: Stack) -> None:
+    """Build the image and start the cluster as the documentation says, and write the keys."""
+    stack.compose("up", "-d", "--build")
     stack.await_health()
     assert stack.inspect("form")["State"]["ExitCode"] == 0
-    write(0)
-    check(KEYS, 7006)
-    check_from_container(stack, KEYS)
-    check_at_router(KEYS)
+    version = stack.compose("exec", "-T", "node-2", "sentrio", "--version")
+    assert "core=compiled extensions=c" in version
+    write()
 
-    # A master is killed, the sentinels promote its replica, and the old master then follows that.
-    victim = next(
-        row for row in rows_of(7001).values() if row.port != 7001 and "master" in row.flags
+
+def test_the_services_keep_all_data_while_masters_are_killed(stack: Stack) -> None:
+    stack.reuse_wheel()
+    start(stack)
+    check(7006)
+    check_from_container(stack)
+    check_at_router()
+    check_versions(stack)
+
+    # The master stays down until the sentinels have replaced it. The script fails if its clients
+    # find a lost, duplicated or stale operation.
+    report = stack.run(
+        "deploy/chaos/kill-masters", PROJECT=PROJECT, ROUNDS="1", EVERY="1 1", DOWN="8 8"
     )
-    heirs = {row.port for row in rows_of(7001).values() if row.master == victim.id}
-    stack.signal(f"node-{victim.port - 7000}", "kill", "--signal", "KILL")
-    wait_until(
-        lambda: any("master" in rows_of(7001)[port].flags for port in heirs), "an heir", LIMIT
-    )
-    write(KEYS)
-    check(2 * KEYS, 7001)
-    check_at_router(2 * KEYS)
-    name = f"node-{victim.port - 7000}"
-    stack.run("up", "-d", name)
-    wait_until(
-        lambda: "slave" in rows_of(7001)[victim.port].flags, "the old master's return", LIMIT
-    )
+    (victim,) = re.findall(rf"kill -9 {PROJECT}-node-(\d)", report)
+    port = 7000 + int(victim)
     stack.await_health()
-    check(2 * KEYS, 7001)
+    wait_until(lambda: "slave" in rows_of(port)[port].flags, "the old master's return", LIMIT)
+    check(port)
+    check_at_router()
 
-    # After `down` and `up`, the data are the same, and the addresses are others.
+
+@pytest.mark.long
+def test_an_image_compiled_from_source_keeps_its_data_at_new_addresses(stack: Stack) -> None:
+    start(stack)
     before = {f"node-{n}": stack.address(f"node-{n}") for n in range(1, 7)}
-    stack.run("down")
-    subprocess.run(["docker", "network", "create", f"{PROJECT}-squatter"], check=True)
+    stack.compose("down")
+    # This network takes the addresses that the project's network had.
+    stack.run("docker", "network", "create", f"{PROJECT}-other")
     try:
-        stack.run("up", "-d")
+        stack.compose("up", "-d")
         stack.await_health()
         assert not set(before.values()) & {stack.address(name) for name in before}
-        check(2 * KEYS, 7003)
-        check_from_container(stack, 2 * KEYS)
-        check_at_router(2 * KEYS)
+        check(7003)
+        check_from_container(stack)
+        check_at_router()
         assert all(row.is_connected for row in rows_of(7001).values())
     finally:
-        subprocess.run(["docker", "network", "rm", f"{PROJECT}-squatter"], check=False)
+        stack.run("docker", "network", "rm", f"{PROJECT}-other")

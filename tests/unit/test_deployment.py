@@ -92,6 +92,16 @@ def test_services(names: tuple[str, ...]) -> None:
         assert set(volumes) <= {"certificates:/tls:ro"}
 
 
+@files
+def test_one_service_builds_the_image_and_the_others_do_not_pull_it(names: tuple[str, ...]) -> None:
+    services = [service for _, service in own_services(read_compose(names))]
+    (builder,) = [service for service in services if "build" in service]
+    services.remove(builder)
+    assert {(each["image"], each["pull_policy"]) for each in services} == {
+        (builder["image"], "never")
+    }
+
+
 @pytest.mark.slow
 @files
 def test_command_lines_are_those_of_a_node(names: tuple[str, ...]) -> None:
@@ -236,9 +246,6 @@ def test_the_image() -> None:
     assert 'CMD ["sentrio-container", "ready"]' in text
     for path in set(re.findall(r"deploy/container/\S+", text)):
         assert list(ROOT.glob(path.rstrip("; \\"))), path
-    ignored = (ROOT / ".dockerignore").read_text().splitlines()
-    for kept in ("node", "cluster", "sentinel", "sentrio", "setup.py", "README.md", "LICENSE"):
-        assert f"!{kept}" in ignored
 
 
 def test_scripts() -> None:
@@ -261,7 +268,7 @@ def test_a_release_is_published_only_if_all_checks_pass() -> None:
     assert publish["if"] == "github.ref_type == 'tag'"
 
 
-def test_a_release_has_wheels_for_all_supported_versions() -> None:
+def test_all_supported_versions_are_tested_and_released() -> None:
     settings = tomllib.loads((ROOT / "pyproject.toml").read_text())
     prefix = "Programming Language :: Python :: 3."
     classifiers = settings["project"]["classifiers"]
@@ -269,3 +276,7 @@ def test_a_release_has_wheels_for_all_supported_versions() -> None:
     wheels = settings["tool"]["cibuildwheel"]["build"].split()
     assert wheels == [f"cp3{minor}-*" for minor in supported]
     assert settings["project"]["requires-python"] == f">=3.{supported[0]}"
+    workflow = yaml.safe_load((ROOT / ".github" / "workflows" / "ci.yml").read_text())
+    matrix = workflow["jobs"]["quick"]["strategy"]["matrix"]
+    assert matrix["python"] == [f"3.{minor}" for minor in supported]
+    assert {system.partition("-")[0] for system in matrix["system"]} == {"macos", "ubuntu"}

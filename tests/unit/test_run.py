@@ -22,11 +22,13 @@ UV = """#!/bin/sh
 for last; do :; done
 case $1:$last in
     venv:*) step=venv ;;
-    pip:.) step=build ;;
+    build:*) step=build ;;
+    pip:*.whl) step=install ;;
     pip:--editable=.) step=editable ;;
     *) step=dependencies ;;
 esac
-echo $step >>calls
+[ $step = install ] || echo $step >>calls
+[ $step = venv ] || cat "$UV_CONSTRAINT" "$UV_BUILD_CONSTRAINT" >/dev/null || exit 1
 [ "$step" != "$HANG" ] || exec sleep 60
 [ "$step" != "$FAIL" ] || { echo "$MESSAGE"; exit 1; }
 packages=.venv/lib/python3.11/site-packages
@@ -35,12 +37,15 @@ case $step in
         mkdir -p .venv/bin $packages
         touch .venv/bin/python
         ;;
-    build | editable)
+    build)
+        mkdir build/wheel && ls "$last" "$last/sentrio" >build/wheel/sentrio.whl
+        ;;
+    install | editable)
         printf '#!/bin/sh\\necho sentrio "$@"\\n' >.venv/bin/sentrio
         chmod +x .venv/bin/sentrio
         rm -f $packages/*
-        [ $step = build ] || { mkdir -p node/native && touch node/native/containers.so; }
-        [ $step = build ] || touch $packages/__editable__.sentrio-0.pth
+        [ $step = install ] || { mkdir -p node/native && touch node/native/containers.so; }
+        [ $step = install ] || touch $packages/__editable__.sentrio-0.pth
         ;;
 esac
 """
@@ -52,7 +57,7 @@ class Checkout:
     def __init__(self, folder: Path) -> None:
         self.root = folder / "Ada's checkout"
         (self.root / "sentrio").mkdir(parents=True)
-        for name in ("run", "pyproject.toml"):
+        for name in ("run", "pyproject.toml", "constraints.txt", ".dockerignore"):
             shutil.copy(ROOT / name, self.root)
         self.write("server.py", "")
         (folder / "uv").write_text(UV)
@@ -114,6 +119,20 @@ def test_only_changed_sources_are_installed_again(checkout: Checkout) -> None:
     config = checkout.root / "pyproject.toml"
     config.write_text(config.read_text().replace('"trio>=', '"trio>'))
     assert checkout.run() == ["dependencies", "build"]
+
+
+def test_a_changed_lock_is_installed(checkout: Checkout) -> None:
+    checkout.run()
+    (checkout.root / "constraints.txt").write_text("trio==0.26.0\n")
+    assert checkout.run() == ["dependencies", "build"]
+
+
+def test_the_build_gets_only_the_files_of_the_image(checkout: Checkout) -> None:
+    checkout.write("stale.so", "")
+    checkout.run()
+    given = (checkout.root / "build/wheel/sentrio.whl").read_text().split()
+    assert {"pyproject.toml", "server.py"} <= {*given}
+    assert not {"run", "stale.so"} & {*given}
 
 
 def test_an_editable_install_is_built_again_only_for_c(checkout: Checkout) -> None:

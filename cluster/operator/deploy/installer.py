@@ -77,6 +77,12 @@ SYSTEMD_PROGRAM: Final = r"""
 if [ -n "$source" ]; then
     release=@releases/$(date -u +%Y%m%d-%H%M%S)
     echo "Installing $source into $release"
+    # A checkout has the versions of the dependencies with which it was tested.
+    if [ -f "$source/constraints.txt" ]; then
+        install -D -m 644 "$source/constraints.txt" "$release/constraints.txt"
+        export PIP_CONSTRAINT="$release/constraints.txt"
+        export PIP_BUILD_CONSTRAINT="$PIP_CONSTRAINT"
+    fi
     if ! { python3 -m venv "$release" && "$release/bin/pip" install -q "${source}[search]"; }; then
         rm -rf "$release"
         fail "Nothing was changed. The installation needs Python 3.11 or later with venv."
