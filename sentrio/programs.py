@@ -309,6 +309,7 @@ def serve(
 
     # Importing numpy, as search does, would start a thread for each core in a process that forks.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
+    os.environ.setdefault("VECLIB_MAXIMUM_THREADS", "1")  # On macOS, numpy uses Accelerate.
     tune_collector()
     code = trio.run(run_server, server, initialized, ready)
     if code == 0:

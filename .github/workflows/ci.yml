@@ -1,4 +1,4 @@
-# Runs .ci/run for every change, and the quick tests on other systems.
+# Runs .ci/run for every change, and the quick tests on Linux and macOS with each supported Python.
 name: ci
 
 on:
@@ -14,18 +14,32 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
-  # What a newcomer types, with other Pythons and compilers than the next job has.
+  # What a newcomer types, on every supported system and Python.
   quick:
+    name: Python ${{ matrix.python }} on ${{ matrix.system }}
     strategy:
+      fail-fast: false
       matrix:
-        system: [macos-15, ubuntu-24.04-arm]
+        system: [macos-26, ubuntu-24.04]
+        python: ["3.11", "3.12", "3.13", "3.14"]
+        include:
+          - {system: macos-15-intel, python: "3.13"}
+          - {system: ubuntu-24.04-arm, python: "3.13"}
     runs-on: ${{ matrix.system }}
-    timeout-minutes: 30
+    timeout-minutes: 45
+    env:
+      SENTRIO_COMPILE: "1"
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
+      - uses: actions/setup-python@a309ff8b426b58ec0e2a45f0f869d46889d02405 # v6.2.0
+        with:
+          python-version: ${{ matrix.python }}
+      # Otherwise ./run might choose another Python.
+      - run: python -m venv .venv
       - run: ./run test
+      - run: .venv/bin/python deploy/release/check.py
 
   ci:
     runs-on: ubuntu-24.04
@@ -34,6 +48,8 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
+      # Debian's packages would start Redis on the ports that docker-compose.yml publishes.
+      - run: sudo systemctl mask redis-server redis-sentinel
       # As root, because the tests of partitions and of the documentation make network namespaces.
       - run: |
           sudo git config --system --add safe.directory "$PWD"

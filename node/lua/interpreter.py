@@ -7,6 +7,7 @@ portable.py.
 from __future__ import annotations
 
 import resource
+import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, cast
 
@@ -54,7 +55,7 @@ class Interpreter:
         # `run` takes a script's number, keys, arguments, and whether the script gets these as
         # parameters instead of globals. It returns the reply or a failure.
         # The attributes, for the next script or the running one:
-        # - `pause_at`: when to call `pause`, in monotonic nanoseconds; 0: before any other function
+        # - `pause_at`: when to call `pause`, by `time.monotonic_ns`; 0: before any other function
         # - `limit`: the bytes that Lua may use while a script runs; 0: no limit. The copies of one
         #   call's arguments, and those of the result, may each take as many.
         # - `used`: the bytes that it uses
@@ -75,9 +76,12 @@ class Interpreter:
         self, make: Callable[[bytes, Any], Reply], pause: Callable[[], bytes | None]
     ) -> Machine | PortableMachine:
         sandbox = self._sandbox
+        # The callers compute deadlines with this clock. C's CLOCK_MONOTONIC is another clock on
+        # macOS, where the two drift apart whenever the machine sleeps.
+        clock = time.monotonic_ns
         if sandbox.is_compiled:
-            return Machine(sandbox.runtime, make, pause)
-        return PortableMachine(sandbox.runtime, make, pause, sandbox.machine)
+            return Machine(sandbox.runtime, make, pause, clock)
+        return PortableMachine(sandbox.runtime, make, pause, clock, sandbox.machine)
 
     def compile(self, text: bytes, name: bytes) -> int:
         """Compile a script, and return its number. Raises CompileError.

@@ -5,7 +5,6 @@ This serves installations without a C compiler. Lua's part is in machine.lua.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -37,6 +36,7 @@ class PortableMachine:
         runtime: lua51.LuaRuntime,
         make: Callable[[bytes, object], Reply],
         pause: Callable[[], bytes | None],
+        clock: Callable[[], int],
         machine: lua51.LuaTable,
     ) -> None:
         self.limit = 0
@@ -47,6 +47,7 @@ class PortableMachine:
         self._runtime = runtime
         self._make = make
         self._pause = pause
+        self._clock = clock
         self._machine = machine
         self._run: lua51.LuaFunction = machine[b"run"]
         self._get: lua51.LuaFunction = machine[b"rawget"]
@@ -101,7 +102,7 @@ class PortableMachine:
         return text, bool(is_counted), source, line or 0
 
     def _check_clock(self) -> bytes | None:
-        if time.monotonic_ns() < self.pause_at:
+        if self._clock() < self.pause_at:
             return None
         return self._pause()
 

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Final, NoReturn
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.system.heap import copy_on_read
-from sentrio.node.system.log import NOTICE, ROLE_STARTING, VERBOSE
+from sentrio.node.system.log import NOTICE, VERBOSE
 from sentrio.node.system.scheduling import Scheduling
 from sentrio.node.system.usage import avoid_huge_pages, private_dirty
 
@@ -240,7 +240,7 @@ class ForkChild(Component):
             # may let the child continue where the parent was interrupted.
             time.sleep(HEAD_START_SECONDS)
             Scheduling().set_batch_policy(True)
-            log.role = ROLE_STARTING
+            log.enter_child()
             self.kind = kind
             self.cow_peak = 0
             self.processed = 0

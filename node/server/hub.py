@@ -74,6 +74,8 @@ TURN_NS: Final = 2_000_000
 MIN_SHARE_NS: Final = 250_000
 # Rejected requests do not update the engine's time, so the hub reads the clock periodically.
 REQUESTS_PER_CLOCK_READ: Final = 64
+# The option for the seconds before the first keep-alive probe. macOS has another name for it.
+TCP_KEEPIDLE: Final[int] = vars(socket).get("TCP_KEEPIDLE") or vars(socket)["TCP_KEEPALIVE"]
 
 
 class Hub:
@@ -206,6 +208,9 @@ class Hub:
                 if error.errno != errno.ECONNABORTED:
                     engine.log.warning(f"Accepting client connection: {error.strerror}")
                 return
+            if peer is None and listener.family != socket.AF_UNIX:
+                sock.close()  # macOS has no address for a client that has reset its connection.
+                continue
             sock.setblocking(False)
             receive(sock, peer)
             engine.begin_batch()
@@ -1026,8 +1031,8 @@ def set_keep_alive(sock: socket.socket, interval: int) -> None:
     # The system may refuse the interval. Linux rejects 32768 seconds or more.
     with contextlib.suppress(OSError):
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, int(interval > 0))
-        if interval and hasattr(socket, "TCP_KEEPIDLE"):
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, interval)
+        if interval:
+            sock.setsockopt(socket.IPPROTO_TCP, TCP_KEEPIDLE, interval)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, max(1, interval // 3))
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
 

@@ -21,6 +21,7 @@ from typing import Final
 
 from sentrio.node.protocol.numerals import human_size
 from sentrio.node.system.compilation import explain_fallback
+from sentrio.node.system.files import find_descriptor_limit
 from sentrio.node.system.log import NOTICE, WARNING, Log
 from sentrio.node.system.usage import total_memory
 from sentrio.node.system.version import REDIS_VERSION, SENTRIO_VERSION
@@ -219,7 +220,7 @@ class Restarter:
                 f"Can't restart: this process has no permissions to execute {sys.executable}"
             )
             return
-        os.closerange(3, resource.getrlimit(resource.RLIMIT_NOFILE)[0])
+        os.closerange(3, find_descriptor_limit())
         time.sleep(delay)
         os.chdir(self._folder)
         arguments = [sys.executable, *sys.orig_argv[1:]]

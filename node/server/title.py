@@ -1,16 +1,19 @@
 """The process title, which `ps` and `top` show: `sentrio *:6379 [cluster]`.
 
 Templates (`proc-title-template`) are the same as in ``redisSetProcTitle`` in Redis (server.c).
+
+Processes on macOS have no titles. There, even the import of setproctitle calls CoreFoundation,
+which a forked process must not use (py-setproctitle, issues 113 and 165). Snapshots, `daemonize` and
+the servers of `sentrio.testing` are all forks.
 """
 
 from __future__ import annotations
 
 import os
 import re
+import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
-
-import setproctitle
 
 if TYPE_CHECKING:
     from sentrio.node.config import Config
@@ -61,19 +64,27 @@ class Title:
         _set_title(self.describe(name))
 
 
-def _set_title(title: str) -> None:
-    """Set the process title, and the name of the main thread, which `pgrep` and `top` use."""
-    # The title overwrites the command line in memory, and also the environment, which
-    # /proc/PID/environ shows, unless this variable is set when the first title is set.
-    keep = "SPT_NOENV"
-    add = keep not in os.environ and _has_room()
-    if add:
-        os.environ[keep] = "1"
-    # setproctitle only accepts text that can be encoded in UTF-8. A template or a path may not be.
-    setproctitle.setproctitle(title.encode(errors="replace").decode())
-    setproctitle.setthreadtitle(NAME)
-    if add:
-        del os.environ[keep]
+if sys.platform == "darwin":
+
+    def _set_title(title: str) -> None:
+        """Do nothing."""
+
+else:
+    import setproctitle
+
+    def _set_title(title: str) -> None:
+        """Set the title, and the name of the main thread, which `pgrep` and `top` use."""
+        # The title overwrites the command line in memory, and also the environment, which
+        # /proc/PID/environ shows, unless this variable is set when the first title is set.
+        keep = "SPT_NOENV"
+        add = keep not in os.environ and _has_room()
+        if add:
+            os.environ[keep] = "1"
+        # setproctitle accepts only text that UTF-8 can encode, unlike some templates and paths.
+        setproctitle.setproctitle(title.encode(errors="replace").decode())
+        setproctitle.setthreadtitle(NAME)
+        if add:
+            del os.environ[keep]
 
 
 def _has_room() -> bool:

@@ -23,6 +23,23 @@ WRITE_SIZE: Final = 1 << 20
 PIPE_SIZE: Final = 1 << 18
 
 
+def _flush(descriptor: int) -> None:
+    """Flush a file so that it survives a power failure.
+
+    On macOS, fsync leaves the data in the drive's cache, and only F_FULLFSYNC empties that cache.
+    """
+    if sys.platform == "darwin":
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+        except OSError as error:
+            # Some file systems, such as those of network shares, have only fsync.
+            if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):
+                raise
+            os.fsync(descriptor)
+    else:
+        os.fsync(descriptor)
+
+
 class Files:
     """Operations on descriptors and names, one method for each operation that can fail."""
 
@@ -104,12 +121,12 @@ class Files:
 
     def fsync(self, descriptor: int) -> None:
         """Flush the file's data and metadata to disk."""
-        os.fsync(descriptor)
+        _flush(descriptor)
 
     def fdatasync(self, descriptor: int) -> None:
         """Flush the file's data to disk, and only the metadata that reading them needs."""
         if sys.platform == "darwin":
-            os.fsync(descriptor)
+            _flush(descriptor)
         else:
             os.fdatasync(descriptor)
 
@@ -302,3 +319,14 @@ class FileWriter:
             with contextlib.suppress(OSError):
                 self._files.close(self._descriptor)
             self._descriptor = -1
+
+
+def find_descriptor_limit() -> int:
+    """Return a number above all open descriptors, as the end of a range for ``os.closerange``.
+
+    macOS closes such a range one number at a time, and its limit of open files may be infinite.
+    """
+    if sys.platform == "darwin":
+        return 1 + max(int(path.name) for path in Path("/dev/fd").iterdir())
+    else:
+        return os.sysconf("SC_OPEN_MAX")

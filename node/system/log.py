@@ -99,6 +99,13 @@ class Log:
         self._facility = code
         syslog.openlog(ident, syslog.LOG_PID | syslog.LOG_NDELAY | syslog.LOG_NOWAIT, code)
 
+    def enter_child(self) -> None:
+        """Continue in a forked child of the server, which writes a snapshot."""
+        self.role = ROLE_STARTING
+        if sys.platform == "darwin":
+            # There, syslog calls os_log, which can crash the child of a process that has used it.
+            self._facility = -1
+
     @property
     def to_syslog(self) -> bool:
         """Whether lines are sent to syslog as well."""

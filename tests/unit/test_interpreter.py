@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from typing import Any
 
 import pytest
@@ -150,6 +151,23 @@ def test_endless_script_ends(interpreter: Interpreter, calls: Calls, text: str) 
     assert calls.pauses >= 4
     interpreter.machine.pause_at = NEVER
     assert run(interpreter, "return 1") == b":1\r\n"
+
+
+@pytest.mark.parametrize("hours", [-8, 8])
+def test_deadlines_are_times_of_pythons_monotonic_clock(
+    request: pytest.FixtureRequest, implementation: Implementation, calls: Calls, hours: int
+) -> None:
+    """On macOS, that clock stops while the machine sleeps, and CLOCK_MONOTONIC of C does not."""
+    now = time.monotonic_ns() + hours * 3600 * 10**9
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(time, "monotonic_ns", lambda: now)
+        interpreter = request.getfixturevalue("interpreter")
+    text = "for i = 1, 1000000 do end return 1"
+    interpreter.machine.pause_at = now + 1
+    assert run(interpreter, text) == b":1\r\n"
+    assert calls.pauses == 0
+    interpreter.machine.pause_at = now
+    assert run(interpreter, text)[0] == b"ERR enough"
 
 
 def test_memory_is_limited_while_a_script_runs(interpreter: Interpreter) -> None:

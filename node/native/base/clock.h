@@ -7,7 +7,8 @@
 
 #include <time.h>
 
-/* Return the time in nanoseconds, like Python's time.monotonic_ns() on Linux. */
+/* Return the time in nanoseconds. Compare it only with other results of this function: on macOS,
+   Python's time.monotonic_ns() reads another clock. */
 static inline long long
 clock_monotonic_ns(void)
 {

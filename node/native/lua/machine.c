@@ -1,6 +1,5 @@
 #include "lua/machine.h"
 
-#include "base/clock.h"
 #include "base/pyutil.h"
 
 /* Lua instructions between two checks of the clock: about 50 microseconds. */
@@ -40,6 +39,7 @@ typedef struct {
     lua_State *L;
     PyObject *make;
     PyObject *pause;
+    PyObject *clock;     /* returns the time in the nanoseconds of `pause_at` */
     PyObject *runtime;   /* lupa's owner of the state */
     PyObject *functions; /* keeps alive those that Lua holds as light userdata */
     long long pause_at;
@@ -215,6 +215,20 @@ machine_abort(lua_State *L, Machine *self)
     lua_newuserdata(L, 1);
 }
 
+/* Return whether the time has come to call `pause`. If the clock fails, it has. */
+static int
+machine_is_pause_due(Machine *self)
+{
+    PyObject *now = PyObject_CallNoArgs(self->clock);
+    long long now_ns = now == NULL ? -1 : PyLong_AsLongLong(now);
+    Py_XDECREF(now);
+    if (now_ns == -1 && PyErr_Occurred()) {
+        PyErr_WriteUnraisable(self->clock);
+        return 1;
+    }
+    return now_ns >= self->pause_at;
+}
+
 /* Called every few instructions, and at each line once the script has to end. */
 static void
 machine_hook(lua_State *L, lua_Debug *event)
@@ -223,7 +237,7 @@ machine_hook(lua_State *L, lua_Debug *event)
     assert(self != NULL && self->running);
     self->fail_allocations = 0;
     if (self->stop == NULL) {
-        if (clock_monotonic_ns() < self->pause_at)
+        if (!machine_is_pause_due(self))
             return;
         PyObject *answer = PyObject_CallNoArgs(self->pause);
         machine_current = self; /* another Machine may have run meanwhile */
@@ -665,8 +679,8 @@ machine_open(lua_State *L)
 static int
 machine_init(Machine *self, PyObject *args, PyObject *Py_UNUSED(kwargs))
 {
-    PyObject *runtime, *make, *pause;
-    if (!PyArg_ParseTuple(args, "OOO", &runtime, &make, &pause))
+    PyObject *runtime, *make, *pause, *clock;
+    if (!PyArg_ParseTuple(args, "OOOO", &runtime, &make, &pause, &clock))
         return -1;
     if (machine_last_opened == NULL || self->L != NULL) {
         PyErr_SetString(PyExc_RuntimeError, "no new Lua state has loaded the libraries");
@@ -680,6 +694,7 @@ machine_init(Machine *self, PyObject *args, PyObject *Py_UNUSED(kwargs))
     self->runtime = Py_NewRef(runtime);
     self->make = Py_NewRef(make);
     self->pause = Py_NewRef(pause);
+    self->clock = Py_NewRef(clock);
     self->pause_at = LLONG_MAX;
     self->used = (Py_ssize_t)lua_gc(self->L, LUA_GCCOUNT, 0) * 1024;
     self->allocate = lua_getallocf(self->L, &self->allocator);
@@ -704,6 +719,7 @@ machine_dealloc(Machine *self)
     Py_CLEAR(self->functions);
     Py_CLEAR(self->make);
     Py_CLEAR(self->pause);
+    Py_CLEAR(self->clock);
     Py_TYPE(self)->tp_free((PyObject *)self);
 }
 

@@ -21,7 +21,7 @@ import trio
 
 from sentrio.node.server.oom_score import MAX_SCORE
 from sentrio.node.services.slow_reads.execution import Report, Work
-from sentrio.node.system.files import PIPE_SIZE, SYSTEM_FILES
+from sentrio.node.system.files import PIPE_SIZE, SYSTEM_FILES, find_descriptor_limit
 from sentrio.node.system.heap import copy_on_read
 from sentrio.node.system.parent import die_with_parent
 from sentrio.node.system.poller import READABLE
@@ -130,7 +130,7 @@ def _run(work: Work, parent: int, reply: int, report: int) -> NoReturn:
         low, high = sorted((reply, report))
         os.closerange(0, low)
         os.closerange(low + 1, high)
-        os.closerange(high + 1, os.sysconf("SC_OPEN_MAX"))
+        os.closerange(high + 1, find_descriptor_limit())
         Scheduling().set_batch_policy(True)
         with contextlib.suppress(OSError):  # if memory runs out, the kernel takes the child first
             Path("/proc/self/oom_score_adj").write_bytes(b"%d" % MAX_SCORE)
