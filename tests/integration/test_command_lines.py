@@ -151,7 +151,7 @@ CHANGES: Final = {
 
 # Programs that sandbox.sh replaces by functions, and why.
 STAND_INS: Final = {
-    "docker-compose": "It needs a Docker engine. test_compose.py runs it where there is one.",
+    "docker-compose": "It takes minutes. test_compose.py runs it on a container engine.",
     "pytest": ".ci/run runs it.",
 }
 
