@@ -96,11 +96,15 @@ class Podman(Docker):
             cleanup, "slirp4netns", "-c", "--netns-type=path", f"/run/netns/{host.name}", "tap0"
         )
         # When the first process of a PID namespace ends, the kernel ends all containers in it.
+        # Their files are in memory, because Podman flushes each layer of an image to disk.
+        (folder / "storage").mkdir()
         self._start(
             cleanup,
             *("nsenter", f"--net=/run/netns/{host.name}"),
             *("unshare", "--pid", "--mount-proc", "--kill-child"),
-            *("podman", f"--root={folder}/storage", f"--runroot={folder}/run"),
+            *("sh", "-c", 'mount -t tmpfs tmpfs "$0" && exec "$@"', f"{folder}/storage"),
+            # Without systemd, Podman logs an error about the health check of each container.
+            *("podman", "--log-level=fatal", f"--root={folder}/storage", f"--runroot={folder}/run"),
             *("system", "service", "--time=0", self._url),
         )
         base = _make_base_system()

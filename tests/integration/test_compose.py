@@ -159,7 +159,9 @@ def check_from_container(stack: Stack) -> None:
 
 def check_versions(stack: Stack) -> None:
     """Check that the image has only the locked versions of libraries."""
-    program = "import importlib.metadata as m; [print(d.name, d.version) for d in m.distributions()]"
+    program = (
+        "import importlib.metadata as m; [print(d.name, d.version) for d in m.distributions()]"
+    )
     listed = stack.compose("exec", "-T", "console", "python3", "-c", program)
     installed = {canonicalize_name(name): v for name, v in map(str.split, listed.splitlines())}
     locked = {(pin.name, str(pin.specifier)) for pin in read_lock()}

@@ -1,7 +1,7 @@
 """Makes a Python on Linux look like one on macOS, if this folder is in PYTHONPATH.
 
-The process takes the branches for macOS, and fails where it uses something that only Linux has. This
-shows mistakes in our code. It cannot show how the kernel and the libraries of macOS behave.
+The process takes the branches for macOS, and fails where it uses something that only Linux has.
+This shows mistakes in our code. It cannot show how the kernel and the libraries of macOS behave.
 
 Set SENTRIO_PURE=1 as well, since mypyc leaves the branches for other systems out of the core.
 """

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 import pytest
 
 from sentrio.node.system.files import SYSTEM_FILES
-from sentrio.testing import NODE, Server, ServerProcess, scale_timeout, wait_until
+from sentrio.testing import NODE, ServerProcess, scale_timeout, wait_until
 from tests.installation import ROOT
 from tests.wire import OK, Client
 
@@ -51,9 +51,9 @@ with socket.socket() as sock:
 
 
 @pytest.fixture(scope="module")
-def server() -> Iterator[Server]:
+def server() -> Iterator[ServerProcess]:
     directives = ["--syslog-enabled", "yes", "--enable-debug-command", "yes", "--appendonly", "yes"]
-    server = Server(NODE, *directives)
+    server = ServerProcess(NODE, *directives)
     server.variables |= MACOS
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(ServerProcess, "forks", False)
@@ -70,7 +70,7 @@ def server() -> Iterator[Server]:
 @pytest.mark.parametrize(
     ("command", "kind"), [("BGSAVE", "rdb_bgsave"), ("BGREWRITEAOF", "aof_rewrite")]
 )
-def test_a_forked_child_saves_the_data(server: Server, command: str, kind: str) -> None:
+def test_a_forked_child_saves_the_data(server: ServerProcess, command: str, kind: str) -> None:
     server.call(command)
     wait_until(lambda: server.info("persistence")[f"{kind}_in_progress"] == "0", "the child's end")
     state = server.info("persistence")
@@ -78,7 +78,7 @@ def test_a_forked_child_saves_the_data(server: Server, command: str, kind: str) 
 
 
 @pytest.mark.slow
-def test_a_forked_child_answers_a_slow_read(server: Server) -> None:
+def test_a_forked_child_answers_a_slow_read(server: ServerProcess) -> None:
     with Client(server.address) as client:
         assert client("CONFIG", "SET", "slow-read-threshold", 0) == OK
         assert client("KEYS", "a") == [b"a"]
@@ -86,7 +86,7 @@ def test_a_forked_child_answers_a_slow_read(server: Server) -> None:
 
 
 @pytest.mark.slow
-def test_a_connection_without_an_address_is_dropped(server: Server) -> None:
+def test_a_connection_without_an_address_is_dropped(server: ServerProcess) -> None:
     server.pause()
     with socket.create_connection(server.address) as sock:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
@@ -97,7 +97,7 @@ def test_a_connection_without_an_address_is_dropped(server: Server) -> None:
 
 
 @pytest.mark.slow
-def test_a_server_without_a_limit_of_files_restarts_itself(server: Server) -> None:
+def test_a_server_without_a_limit_of_files_restarts_itself(server: ServerProcess) -> None:
     with Client(server.address) as client:
         client.send("DEBUG", "RESTART")
         wait_until(lambda: server.log_path.read_text().count("Ready to accept") == 2, "a restart")

@@ -8,8 +8,8 @@ import tracemalloc
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-import pytest
 import anycrc
+import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import struct
 import tracemalloc
 
-import pytest
 import anycrc
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
