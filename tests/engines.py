@@ -43,6 +43,15 @@ tmp_dir = "{folder}/state"
 network_backend = "netavark"
 network_config_dir = "{folder}/networks"
 """
+# The images are kept in memory, because Podman flushes each layer to disk. No setting moves the
+# other two folders, which this machine's own Podman would share.
+MOUNT_AND_RUN: Final = """
+for folder in "$0" /run/containers /run/runc; do
+    mkdir -p "$folder"
+    mount -t tmpfs tmpfs "$folder"
+done
+exec "$@"
+"""
 
 
 class NoEngine(Exception):
@@ -96,13 +105,11 @@ class Podman(Docker):
             cleanup, "slirp4netns", "-c", "--netns-type=path", f"/run/netns/{host.name}", "tap0"
         )
         # When the first process of a PID namespace ends, the kernel ends all containers in it.
-        # Their files are in memory, because Podman flushes each layer of an image to disk.
-        (folder / "storage").mkdir()
         self._start(
             cleanup,
             *("nsenter", f"--net=/run/netns/{host.name}"),
             *("unshare", "--pid", "--mount-proc", "--kill-child"),
-            *("sh", "-c", 'mount -t tmpfs tmpfs "$0" && exec "$@"', f"{folder}/storage"),
+            *("sh", "-ec", MOUNT_AND_RUN, f"{folder}/storage"),
             # Without systemd, Podman logs an error about the health check of each container.
             *("podman", "--log-level=fatal", f"--root={folder}/storage", f"--runroot={folder}/run"),
             *("system", "service", "--time=0", self._url),

@@ -18,7 +18,7 @@ import redis.cluster
 from packaging.utils import canonicalize_name
 
 from sentrio.node.client.topology import NodeLine, parse_view
-from sentrio.testing import wait_until
+from sentrio.testing import scale_timeout, wait_until
 from tests.conftest import require_program
 from tests.containers import read_compose
 from tests.engines import Docker, NoEngine, open_engine
@@ -190,8 +190,9 @@ def test_the_services_keep_all_data_while_masters_are_killed(stack: Stack) -> No
 
     # The master stays down until the sentinels have replaced it. The script fails if its clients
     # find a lost, duplicated or stale operation.
+    down = "{0:.0f} {0:.0f}".format(scale_timeout(6))
     report = stack.run(
-        "deploy/chaos/kill-masters", PROJECT=PROJECT, ROUNDS="1", EVERY="1 1", DOWN="8 8"
+        "deploy/chaos/kill-masters", PROJECT=PROJECT, ROUNDS="1", EVERY="1 1", DOWN=down
     )
     (victim,) = re.findall(rf"kill -9 {PROJECT}-node-(\d)", report)
     port = 7000 + int(victim)
