@@ -52,6 +52,18 @@ for folder in "$0" /run/containers /run/runc; do
 done
 exec "$@"
 """
+# This works in memory too, because dpkg flushes every file. The system trusts the same certificates
+# as this machine, which may reach the package index through a proxy.
+MAKE_BASE_SYSTEM: Final = """
+release=$1 root=$2 trusted=$3 archive=$4
+mount -t tmpfs -o mode=755 tmpfs "$root"
+debootstrap --variant=minbase --include=ca-certificates,python3-venv "$release" "$root"
+if [ -n "$trusted" ]; then
+    cp "$trusted" "$root/etc/ssl/certs/ca-certificates.crt"
+    printf '[global]\\ncert = /etc/ssl/certs/ca-certificates.crt\\n' >"$root/etc/pip.conf"
+fi
+tar -C "$root" --exclude='*.deb' -cf "$archive" .
+"""
 
 
 class NoEngine(Exception):
@@ -180,20 +192,12 @@ def _make_base_system() -> Path:
     archive = FOLDER / f"{release}.tar"
     if archive.exists():
         return archive
+    incomplete = archive.with_suffix(".new")
+    trusted = ssl.get_default_verify_paths().cafile or ""
     with tempfile.TemporaryDirectory(prefix="debootstrap-") as root:
-        options = ["--variant=minbase", "--include=ca-certificates,python3-venv"]
-        # In its own namespace, debootstrap cannot leave /proc mounted if it is interrupted.
-        subprocess.run(["unshare", "--mount", "debootstrap", *options, release, root], check=True)
-        Path(root).chmod(0o755)
-        shutil.rmtree(f"{root}/var/cache/apt/archives")
-        # This machine may reach the package index through a proxy with a certificate of its own.
-        if trusted := ssl.get_default_verify_paths().cafile:
-            shutil.copy(trusted, f"{root}/etc/ssl/certs/ca-certificates.crt")
-            Path(root, "etc/pip.conf").write_text(
-                "[global]\ncert = /etc/ssl/certs/ca-certificates.crt\n"
-            )
-        incomplete = archive.with_suffix(".new")
-        subprocess.run(["tar", "-C", root, "-cf", incomplete, "."], check=True)
+        # In a namespace of their own, the mounts end with the script, even if it is interrupted.
+        script = ["sh", "-ec", MAKE_BASE_SYSTEM, "-", release, root, trusted, str(incomplete)]
+        subprocess.run(["unshare", "--mount", *script], check=True)
     return incomplete.rename(archive)
 
 

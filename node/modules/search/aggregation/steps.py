@@ -65,8 +65,9 @@ class Arrange:
 
     def run(self, stream: Stream) -> Stream:
         stream = self._count(stream)
+        ordered = sort_items(stream, self._rank, self.end)
         position = 0
-        for row in sort_items(stream, self._rank, self.end) if self.keys else stream:
+        for row in ordered if self.keys else stream:
             yield row if self.offset <= position < self.end else None
             position += row is not None
 
