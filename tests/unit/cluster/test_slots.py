@@ -8,8 +8,8 @@ import tracemalloc
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-import anycrc
 import pytest
+from crcmod.predefined import mkPredefinedCrcFun
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -29,7 +29,7 @@ from tests.keyspaces import TYPES
 if TYPE_CHECKING:
     from sentrio.node.native.key_table import Entry
 
-crc16 = anycrc.Model("CRC16-XMODEM").calc
+crc16 = mkPredefinedCrcFun("xmodem")
 
 # --- the slot of a key ---------------------------------------------------------------------------
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import struct
 import tracemalloc
 
-import anycrc
 import pytest
+from crcmod import mkCrcFun
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from sentrio.node.rdb.crc64 import crc64
+from sentrio.node.rdb.crc64 import POLYNOMIAL, crc64
 from sentrio.node.rdb.format import (
     DEFAULT_VERSION,
     VALKEY_VERSION,
@@ -470,7 +470,7 @@ def test_checksums_of_parts(parts: list[bytes]) -> None:
     found = 0
     for part in parts:
         found = crc64(part, found)
-    assert found == anycrc.Model("CRC64-REDIS").calc(b"".join(parts))
+    assert found == mkCrcFun(POLYNOMIAL, initCrc=0, xorOut=0)(b"".join(parts))
 
 
 def test_what_follows_the_end() -> None:
