@@ -13,6 +13,7 @@ sys.path.append(str(Path(__file__).parent))
 pytest_plugins = [
     "pytester",
     "sentrio.testing.plugin",
+    "tests.bug_reports",
     "tests.durations",
     "tests.implementations",
     "tests.pace",

@@ -164,7 +164,7 @@ class OutboundConnections:
         try:
             yield
         except Exception:
-            self._log.warning(f"Unexpected error in the sentinel:\n{traceback.format_exc()}")
+            self._log.unexpected_error("the sentinel", traceback.format_exc())
 
     async def _connect(self, connection: LinkConnection, ip: str, port: int) -> str:
         """Connect, and serve the connection until it ends. Return the reason."""

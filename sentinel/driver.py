@@ -224,9 +224,7 @@ class SentinelDriver(Component, Driver):
                 except Exception:
                     # Keep the sentinel running, since the next tick may succeed.
                     self.engine.statistics.unexpected += 1
-                    self._log.warning(
-                        f"Unexpected error in the sentinel:\n{traceback.format_exc()}"
-                    )
+                    self._log.unexpected_error("the sentinel", traceback.format_exc())
                     await trio.sleep(PAUSE_SECONDS)
 
     async def _wait_for_deadline(self) -> None:

@@ -43,11 +43,14 @@ class Background(ABC):
     def __enter__(self) -> Self:
         return self.start()
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if kind is None:
+    def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
+        if error is None:
             self.stop()
-        else:
-            self._join()  # the block's own exception is the more informative one
+            return
+        self._join()
+        if self._error is not None:
+            # The block may have timed out only because the thread has found a wrong reply.
+            raise BaseExceptionGroup("a block and its thread have failed", [error, self._error])
 
     def _join(self) -> None:
         self.stopping.set()

@@ -1,9 +1,13 @@
-"""A pytest plugin that tells flaky tests from broken ones.
+"""A pytest plugin that gives a test one more chance if it has only timed out.
 
-With ``--flaky FILE``, each failed test runs once more at the end, alone, in a new process. If it
-passes then, it is *flaky*: it is listed with its first failure in a section of that name and in the
-file, and does not fail the run. More than :data:`MAX_FLAKY` flaky tests do. All failures count the
-same: assertions, fixtures, time limits, crashed workers.
+With ``--flaky FILE``, the tests that have timed out run once more at the end, each alone in a new
+process. A test that passes then is *flaky*: it is listed with its first failure in a section of
+that name and in the file, and does not fail the run. If anything else has failed, or more than
+:data:`MAX_FLAKY` tests have timed out, the run fails and nothing is repeated.
+
+A timeout means that no answer came in time (:func:`is_timeout`). A wait whose condition stays false
+has had its answers, and they were wrong: lost data looks exactly like that. So it is not repeated.
+Neither is a test during which a server has crashed or logged a bug (:mod:`tests.bug_reports`).
 
 A failed test may have damaged the servers that its file shares. So the tests after it get new ones.
 """
@@ -17,24 +21,51 @@ import subprocess
 import sys
 import tempfile
 import time
+import traceback
 from collections.abc import Generator
 from contextlib import suppress
 from pathlib import Path
 from typing import cast
 
 import pytest
+import pytest_timeout
+import redis
+import trio
 
-from sentrio.testing import scale_timeout
+from sentrio.testing import ConditionNotMet, scale_timeout, wait_until
+from tests.bug_reports import has_bug_report
 
-MAX_FLAKY = 5
-# More failures than this are not due to chance, and not worth the time.
-MAX_REPEATED = 20
+# More timeouts than this are not due to chance.
+MAX_FLAKY = 3
 # Seconds for all repeated tests together.
 LIMIT = 600.0
 OUTPUT_TAIL = 5000
 MAX_SUMMARY_LINES = 6
 MAX_LINE_CHARACTERS = 300
 HAS_FAILED = pytest.StashKey[bool]()
+TIMEOUTS = (TimeoutError, subprocess.TimeoutExpired, redis.TimeoutError, trio.TooSlowError)
+# What a timeout may be raised from: a server that cannot be reached, or trio's cancellation.
+CAUSES_OF_TIMEOUTS = (ConnectionError, trio.Cancelled)
+
+
+def is_time_limit(error: BaseException) -> bool:
+    """Return whether pytest-timeout has interrupted a test, other than in `wait_until`."""
+    # pytest-timeout has no exception of its own: its signal handler calls `pytest.fail`.
+    codes = {frame.f_code for frame, _ in traceback.walk_tb(error.__traceback__)}
+    return pytest_timeout.timeout_sigalrm.__code__ in codes and wait_until.__code__ not in codes
+
+
+def is_timeout(error: BaseException) -> bool:
+    """Return whether an error is a timeout that hides no other failure."""
+    if isinstance(error, BaseExceptionGroup):
+        is_late = all(map(is_timeout, error.exceptions))
+    else:
+        is_late = isinstance(error, TIMEOUTS) or is_time_limit(error)
+    if not is_late or isinstance(error, ConditionNotMet):
+        return False
+    # A timeout in the cleanup after a failed assertion replaces the assertion's error.
+    earlier = error.__cause__ or error.__context__
+    return earlier is None or isinstance(earlier, CAUSES_OF_TIMEOUTS) or is_timeout(earlier)
 
 
 def run_alone(config: pytest.Config, test: str, limit: float) -> tuple[bool, str]:
@@ -46,6 +77,8 @@ def run_alone(config: pytest.Config, test: str, limit: float) -> tuple[bool, str
     command = [sys.executable, "-P", "-m", "pytest", "--flaky=", "--verbosity=0", "--color=no"]
     if config.pluginmanager.hasplugin("xdist"):
         command.append("-n0")
+    if config.getoption("long", default=False):
+        command.append("--long")
     with tempfile.TemporaryFile() as output:
         process = subprocess.Popen(
             [*command, test],
@@ -74,7 +107,6 @@ def run_alone(config: pytest.Config, test: str, limit: float) -> tuple[bool, str
 
 def summarize_failure(report: pytest.TestReport) -> list[str]:
     """Return where a test has failed, and the first lines of its error."""
-    # A crashed worker leaves only a text.
     crash = getattr(report.longrepr, "reprcrash", None)
     message = crash.message if crash else report.longreprtext
     entries = getattr(getattr(report.longrepr, "reprtraceback", None), "reprentries", ())
@@ -87,7 +119,7 @@ def summarize_failure(report: pytest.TestReport) -> list[str]:
 
 
 class SecondRun:
-    """Collects the failed tests, runs them again, and forgives those that are flaky."""
+    """Collects the failed tests, and runs them again if all of them have only timed out."""
 
     def __init__(self, config: pytest.Config, path: Path) -> None:
         self._config = config
@@ -103,11 +135,16 @@ class SecondRun:
     def pytest_runtestloop(self, session: pytest.Session) -> Generator[None, object, object]:
         result = yield
         self._path.unlink(missing_ok=True)
-        if 0 < len(self._failures) <= MAX_REPEATED:
+        # The report of a crashed worker lacks the attribute.
+        are_timeouts = all(
+            vars(report).get("is_timeout") and not has_bug_report(report)
+            for reports in self._failures.values()
+            for report in reports
+        )
+        if are_timeouts and 0 < len(self._failures) <= MAX_FLAKY:
             self._repeat()
         if self._flaky:
             self._path.write_text(self.describe())
-        if len(self._flaky) <= MAX_FLAKY:
             self._forgive(session)
         return result
 
@@ -120,7 +157,7 @@ class SecondRun:
     def _repeat(self) -> None:
         terminal = self._terminal
         terminal.ensure_newline()
-        terminal.section("what failed, once more and alone")
+        terminal.section("what timed out, once more and alone")
         end = time.monotonic() + scale_timeout(LIMIT)
         for test, reports in self._failures.items():
             passed, output = run_alone(self._config, test, end - time.monotonic())
@@ -158,15 +195,13 @@ class SecondRun:
         terminalreporter.section("flaky", yellow=True)
         terminalreporter.write(self.describe())
         terminalreporter.line(
-            f"{len(self._flaky)} failed first and passed alone ({self._path}); to be mended next:"
+            f"{len(self._flaky)} timed out and then passed alone ({self._path}); find the cause:"
         )
         for test in self._flaky:
             terminalreporter.line(f"FLAKY {test}")
             # CI may keep only the end of the output.
             for line in summarize_failure(self._failures[test][0]):
                 terminalreporter.line(f"    {line}")
-        if len(self._flaky) > MAX_FLAKY:
-            terminalreporter.line(f"More than {MAX_FLAKY} are too many: the run has failed.")
 
 
 def drop_unnumbered_lines(error: BaseException | None) -> None:
@@ -196,6 +231,8 @@ def pytest_runtest_makereport(
     report = yield
     if report.failed:
         item.stash[HAS_FAILED] = True
+        # xdist sends a report's attributes from the worker to the main process.
+        vars(report)["is_timeout"] = call.excinfo is not None and is_timeout(call.excinfo.value)
     return report
 
 
@@ -211,7 +248,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--flaky",
         default="",
         metavar="FILE",
-        help="run what failed once more, alone; what passes then is listed in FILE, not failed",
+        help="run what timed out once more, alone; what passes then is listed in FILE, not failed",
     )
 
 

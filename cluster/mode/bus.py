@@ -316,9 +316,7 @@ class Bus:
                     self._after_event()
                 except Exception:
                     # A bug must not crash the node. Close only this link, which will reconnect.
-                    self._log.warning(
-                        f"Unexpected error in the cluster bus:\n{traceback.format_exc()}"
-                    )
+                    self._log.unexpected_error("the cluster bus", traceback.format_exc())
                     return
                 if link not in self.links:
                     return

@@ -234,7 +234,7 @@ class Dispatcher:
     def report_bug(self) -> None:
         """Count and log the exception that is being handled."""
         self.engine.statistics.unexpected += 1
-        self.engine.log.warning(f"Unexpected error in the router:\n{traceback.format_exc()}")
+        self.engine.log.unexpected_error("the router", traceback.format_exc())
 
     # Requests.
 

@@ -480,7 +480,7 @@ class Engine:
         """
         self.statistics.unexpected += 1
         details = "".join(traceback.format_exception(error))
-        self.log.warning(f"Unexpected error in '{command.name.decode()}':\n{details}")
+        self.log.unexpected_error(f"'{command.name.decode()}'", details)
         return Error(refusals.INTERNAL_ERROR % command.name)
 
     def _reject(self, session: Session, command: Command | None, refusal: Reply) -> None:

@@ -558,7 +558,7 @@ class Migration(Component):
             job.reply = await self._transfer(job)
         except Exception:
             self.engine.statistics.unexpected += 1
-            self._log.warning(f"Unexpected error in a migration:\n{traceback.format_exc()}")
+            self._log.unexpected_error("a migration", traceback.format_exc())
         await wait_for_script(self.engine)
         self._finish_job(job)
 

@@ -153,7 +153,7 @@ class Server:
     def _report_bug(self, error: BaseException) -> None:
         self._engine.statistics.unexpected += 1
         details = "".join(traceback.format_exception(error))
-        self._engine.log.warning(f"Unexpected error in the module {self.name}:\n{details}")
+        self._engine.log.unexpected_error(f"the module {self.name}", details)
 
     def _close(self) -> None:
         for handle in list(self._handles):

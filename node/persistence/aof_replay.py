@@ -125,9 +125,7 @@ class AofReplay:
                     end,
                 ) from None
         except Exception:
-            engine.log.warning(
-                f"Unexpected error in '{command.name.decode()}':\n{traceback.format_exc()}"
-            )
+            engine.log.unexpected_error(f"'{command.name.decode()}'", traceback.format_exc())
             raise ReplayError(
                 f"The command '{command.name.decode()}' cannot be executed", end
             ) from None

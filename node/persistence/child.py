@@ -255,7 +255,7 @@ class ForkChild(Component):
         except OSError:
             pass
         except BaseException:
-            log.warning(f"Unexpected error in the child process:\n{traceback.format_exc()}")
+            log.unexpected_error("the child process", traceback.format_exc())
         finally:
             os._exit(code)
 

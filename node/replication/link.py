@@ -412,7 +412,7 @@ class MasterLink:
         except Exception:
             # Retry, and keep serving clients: the next attempt may succeed.
             self._engine.statistics.unexpected += 1
-            log.warning(f"Unexpected error in the link to the master:\n{traceback.format_exc()}")
+            log.unexpected_error("the link to the master", traceback.format_exc())
         finally:
             await trio.aclose_forcefully(stream)
             self._transfer = None

@@ -822,9 +822,9 @@ class Hub:
     def _drop_after_bug(self, connection: Connection) -> None:
         """Log the current exception, raised outside of a handler, and disconnect the client."""
         self.engine.statistics.unexpected += 1
-        self.engine.log.warning(
-            f"Closing client id={connection.session.id} after an unexpected error:\n"
-            f"{traceback.format_exc()}"
+        self.engine.log.unexpected_error(
+            f"the connection of client id={connection.session.id}, which is closed",
+            traceback.format_exc(),
         )
         self.drop(connection)
 

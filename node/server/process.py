@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from sentrio.node.protocol.numerals import human_size
+from sentrio.node.system.bug_log import open_bug_log, record_bug
 from sentrio.node.system.compilation import explain_fallback
 from sentrio.node.system.files import find_descriptor_limit
 from sentrio.node.system.log import NOTICE, WARNING, Log
@@ -231,12 +232,13 @@ class CrashReports:
     """Logs a report when the server crashes (``crash-log-enabled``).
 
     The handler of a signal such as SIGSEGV cannot open a file. So the log file is kept open for it,
-    and reports go to that file even if it has been renamed.
+    and reports go to that file even if it has been renamed. The handler writes to one file only, so
+    if there is a bug log (`system/bug_log.py`), the reports of signals go there instead.
     """
 
     def __init__(self, log: Log) -> None:
         self._log = log
-        self._descriptor = -1
+        self._descriptor = open_bug_log()
         self.enabled = False
 
     def enable(self, enabled: bool) -> None:
@@ -252,13 +254,14 @@ class CrashReports:
 
     def report(self, error: Exception) -> None:
         """Log an exception that ends the server."""
-        log = self._log
+        log, trace = self._log, "".join(traceback.format_exception(error))
+        record_bug(f"The server has crashed:\n{trace}")
         if not self.enabled:
             log.warning(f"The server has crashed: {type(error).__name__}: {error}")
             return
         log.raw(WARNING, "\n=== SENTRIO BUG REPORT START: Cut & paste starting from here ===")
         log.warning(f"Sentrio {SENTRIO_VERSION} crashed with {type(error).__name__}: {error}")
-        log.raw(WARNING, "".join(traceback.format_exception(error)))
+        log.raw(WARNING, trace)
         log.raw(WARNING, "=== SENTRIO BUG REPORT END ===\n")
 
 

@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from sentrio.node.system.bug_log import record_bug
 from sentrio.node.system.clock import Clock
 
 if sys.platform != "win32":
@@ -126,6 +127,12 @@ class Log:
     def warning(self, message: str) -> None:
         """Log what an operator should see."""
         self.write(WARNING, message)
+
+    def unexpected_error(self, place: str, trace: str) -> None:
+        """Log a bug that the server survives. `place` is a phrase such as "the cluster bus"."""
+        message = f"Unexpected error in {place}:\n{trace}"
+        record_bug(message)
+        self.warning(message)
 
     def write(self, level: int, message: str) -> None:
         """Write a line. `level` is a constant of this module, DEBUG to WARNING."""

@@ -216,7 +216,7 @@ class ThreadChild(ForkChild):
             except OSError:
                 pass  # has been logged
             except Exception:
-                self.engine.log.warning(f"Unexpected error:\n{traceback.format_exc()}")
+                self.engine.log.unexpected_error("the child's work", traceback.format_exc())
         seconds = (self._clock.monotonic_ns() - began) / 1e9
         self._end = ChildExit(self.pid, code, 0, 0, seconds), done
         return self.pid

@@ -7,6 +7,8 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from sentrio.testing.errors import ConditionNotMet
+
 PACE_VARIABLE: Final = "SENTRIO_PACE"
 TIMEOUT: Final = 60.0
 MAX_INTERVAL: Final = 0.1
@@ -44,7 +46,8 @@ def wait_until(
     The condition does not hold if it returns an error reply (an exception as a value), or raises
     ConnectionError: servers disconnect their clients when they are promoted, for example.
 
-    Raises TimeoutError, which names ``what``, after ``timeout`` seconds.
+    Raises TimeoutError, which names ``what``, after ``timeout`` seconds. The error is a
+    ConditionNotMet unless the last call has raised ConnectionError.
 
     Example::
 
@@ -58,4 +61,5 @@ def wait_until(
             disconnection = None
         except ConnectionError as error:
             disconnection = error
-    raise TimeoutError(f"Timed out after {timeout:g} s while waiting for {what}") from disconnection
+    kind = TimeoutError if disconnection else ConditionNotMet
+    raise kind(f"Timed out after {timeout:g} s while waiting for {what}") from disconnection

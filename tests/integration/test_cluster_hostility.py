@@ -79,7 +79,6 @@ def mutate(draw: random.Random, data: bytes) -> bytes:
 def assert_alive(node: ClusterNode) -> None:
     assert node.is_running
     assert call(node, "CLUSTER", "SHARDS")
-    assert "Unexpected error" not in node.log
     assert "Traceback" not in node.log
 
 

@@ -9,6 +9,7 @@ import socket
 import time
 
 import pytest
+from sentrio.node.system.bug_log import BUG_LOG_VARIABLE
 
 from sentrio.testing import ServerProcess, scale_timeout, wait_until
 from sentrio.testing.process import STOP_TIMEOUT
@@ -221,6 +222,13 @@ def test_a_signal_that_asks_for_the_impossible(start_node: StartServer) -> None:
     assert wait_for_end(server) == 0
 
 
+@pytest.fixture
+def without_bug_log(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let servers report fatal signals in their own logs, as they do outside the tests."""
+    monkeypatch.setenv(BUG_LOG_VARIABLE, "")
+
+
+@pytest.mark.usefixtures("without_bug_log")
 @pytest.mark.parametrize(
     ("name", "number"),
     [
@@ -243,6 +251,7 @@ def test_crashes_for_those_who_test_what_comes_after(
     assert re.search(r'Fatal Python error: .*\n(.*\n)+ +File ".*programs.py", line', server.log)
 
 
+@pytest.mark.usefixtures("without_bug_log")
 def test_the_report_of_a_crash_goes_to_the_log_file_unless_it_is_switched_off(
     start_node: StartServer,
 ) -> None:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -18,6 +19,7 @@ from typing import Final
 import psutil
 
 import sentrio
+from sentrio.node.system.bug_log import record_bug
 from sentrio.testing import wait_until
 from tests import hosts
 
@@ -37,6 +39,7 @@ HIERARCHIES: Final = ("/sys/fs/cgroup", "/sys/fs/cgroup/unified", "/sys/fs/cgrou
 """Where systemd may keep track of processes, with either version of cgroups."""
 PATH: Final = "/usr/local/bin:/usr/sbin:/usr/bin"
 BOOT_TIMEOUT_SECONDS: Final = 60.0
+BUG_REPORT: Final = re.compile("Unexpected error|Fatal Python error|SENTRIO BUG REPORT")
 
 
 def find_obstacle() -> str:
@@ -132,6 +135,10 @@ class Machine:
     def destroy(self) -> None:
         """Kill all of the host's processes at once, and delete its disk."""
         if self._container is not None:
+            # The units cannot reach the test's bug log, so their reports are copied to it.
+            journal = self.run("journalctl -o cat -u 'sentrio-*'")
+            if found := BUG_REPORT.search(journal):
+                record_bug(f"On {self.host.ip}: {journal[found.start() :]}")
             with contextlib.suppress(psutil.NoSuchProcess):
                 for child in psutil.Process(self._container.pid).children():
                     child.send_signal(signal.SIGKILL)

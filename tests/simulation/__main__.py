@@ -62,8 +62,7 @@ def main(arguments: list[str]) -> int:
                 print(f"seed {seed}: {trace.count} lines, digest {trace.digest}")
     taken = time.monotonic() - began
     print(", ".join(f"{name}: {count}" for name, count in sorted(totals.items())))
-    print(f"{runs} seeds in {taken:.1f} s, {len(broken)} broken{': ' if broken else ''}", end="")
-    print(*broken, sep=", ")
+    print(f"{options.world}: {runs} seeds in {taken:.1f} s, {len(broken)} broken", *broken)
     return 1 if broken else 0
 
 

@@ -49,7 +49,7 @@ async def test_a_bug_costs_one_connection(tmp_path: Path) -> None:
             while faulty.ticks < 2:
                 await trio.lowlevel.checkpoint()
     text = log.read_text()
-    assert "after an unexpected error" in text
+    assert "Unexpected error in the connection of client" in text
     assert "Unexpected error in the periodic work of Faulty" in text
     assert text.count("ZeroDivisionError") >= 3
 

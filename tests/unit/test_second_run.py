@@ -4,10 +4,17 @@ from __future__ import annotations
 
 import os
 import re
+import socket
+import subprocess
+from collections.abc import Callable
 
 import pytest
+import redis
+import trio
 
+from sentrio.testing import wait_until
 from tests import second_run
+from tests.background import Background
 from tests.installation import ROOT
 
 pytest_plugins = ["pytester"]
@@ -28,7 +35,8 @@ def is_first(name):
     return True
 
 def fail_first(name):
-    assert not is_first(name), f"{name} was too slow"
+    if is_first(name):
+        raise TimeoutError(f"{name} was too slow")
 """
 
 
@@ -38,7 +46,7 @@ def runs(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> pytest.P
     monkeypatch.setenv("PYTHONPATH", os.fspath(ROOT))
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     monkeypatch.setenv("PYTEST_ADDOPTS", "-p xdist.plugin -p pytest_timeout -p no:cacheprovider")
-    pytester.makeconftest('pytest_plugins = ["tests.second_run"]')
+    pytester.makeconftest('pytest_plugins = ["tests.bug_reports", "tests.second_run"]')
     return pytester
 
 
@@ -72,7 +80,7 @@ def test_sound():
     assert closing(result) == "1 passed, 2 flaky"
     result.stdout.fnmatch_lines(["*= flaky =*", "*a--b was too slow*", "FLAKY *test_flaky?a::b?"])
     result.stdout.fnmatch_lines(
-        ["FLAKY *a::b?", "    *.py:18 -> *.py:14", "    AssertionError: a--b was too slow"],
+        ["FLAKY *a::b?", "    *.py:19 -> *.py:15", "    TimeoutError: a--b was too slow"],
         consecutive=True,
     )
     assert "c[d] e was too slow" in (runs.path / "flaky.txt").read_text()
@@ -103,7 +111,7 @@ def test_last(shared):
     assert closing(result) == "2 passed, 1 flaky"
 
 
-def test_broken_test_fails_the_run(runs: pytest.Pytester) -> None:
+def test_second_timeout_fails_the_run(runs: pytest.Pytester) -> None:
     result = run(
         runs,
         """
@@ -111,16 +119,16 @@ def test_flaky():
     fail_first("one")
 
 def test_broken():
-    assert is_first("two") is None
+    raise TimeoutError(f"first: {is_first('two')}")
 """,
     )
     assert result.ret == pytest.ExitCode.TESTS_FAILED
     assert closing(result) == "1 failed, 1 flaky"
     # The output contains the failure of the second run.
-    result.stdout.fnmatch_lines(["*the second run, alone*", "*assert False is None*"])
+    result.stdout.fnmatch_lines(["*the second run, alone*", "*TimeoutError: first: False*"])
 
 
-def test_fixtures_time_limits_and_crashes_count_as_failures(runs: pytest.Pytester) -> None:
+def test_timeouts_of_fixtures_and_time_limits_are_repeated(runs: pytest.Pytester) -> None:
     result = run(
         runs,
         """
@@ -139,10 +147,6 @@ def test_beginning(begins):
 def test_end(ends):
     pass
 
-def test_crash():
-    if is_first("crash"):
-        os._exit(3)
-
 @pytest.mark.timeout(1)
 def test_limit():
     if is_first("limit"):
@@ -152,39 +156,165 @@ def test_limit():
     )
     assert result.ret == 0
     # The test whose teardown fails has passed before.
-    assert closing(result) == "1 passed, 4 flaky"
+    assert closing(result) == "1 passed, 3 flaky"
 
 
-@pytest.mark.parametrize("most", [2, 1])
-def test_many_flaky_tests_fail_the_run(
-    runs: pytest.Pytester, monkeypatch: pytest.MonkeyPatch, most: int
-) -> None:
-    monkeypatch.setattr(second_run, "MAX_FLAKY", most)
-    result = run(
-        runs,
-        """
-@pytest.mark.parametrize("number", range(2))
-def test_flaky(number):
-    fail_first(str(number))
-""",
-    )
-    assert result.ret == (0 if most == 2 else pytest.ExitCode.TESTS_FAILED)
-    assert closing(result) == ("2 flaky" if most == 2 else "2 failed")
-    result.stdout.fnmatch_lines(["2 failed first and passed alone*"])
+def assert_not_repeated(result: pytest.RunResult) -> None:
+    assert result.ret == pytest.ExitCode.TESTS_FAILED
+    assert "once more and alone" not in result.stdout.str()
 
 
-def test_what_is_broken_altogether_is_not_repeated(runs: pytest.Pytester) -> None:
+def test_many_timeouts_fail_the_run(runs: pytest.Pytester) -> None:
     result = run(
         runs,
         f"""
-@pytest.mark.parametrize("number", range({second_run.MAX_REPEATED + 1}))
-def test_broken(number):
+@pytest.mark.parametrize("number", range({second_run.MAX_FLAKY + 1}))
+def test_slow(number):
     fail_first(str(number))
 """,
     )
-    assert result.ret == pytest.ExitCode.TESTS_FAILED
-    assert closing(result) == f"{second_run.MAX_REPEATED + 1} failed"
-    assert "once more" not in result.stdout.str()
+    assert_not_repeated(result)
+
+
+@pytest.mark.parametrize(
+    ("failure", "workers"),
+    [
+        pytest.param("assert 1 == 2, 'TimeoutError: timed out'", 0, id="assertion"),
+        pytest.param("pytest.fail('Timeout (>1.0s) from pytest-timeout.')", 0, id="fail"),
+        pytest.param("wait_until(lambda: False)", 0, id="time limit during a wait"),
+        pytest.param("os._exit(3)", 1, id="crash of the worker"),
+    ],
+)
+def test_other_failures_are_not_repeated(runs: pytest.Pytester, failure: str, workers: int) -> None:
+    result = run(
+        runs,
+        f"""
+from sentrio.testing import wait_until
+
+@pytest.mark.timeout(1)
+def test_wrong():
+    if is_first("wrong"):
+        {failure}
+""",
+        workers,
+    )
+    assert_not_repeated(result)
+
+
+def test_bug_in_a_server_fails_the_run_whatever_the_test_finds(runs: pytest.Pytester) -> None:
+    runs.makeini("[pytest]\nmarkers = provokes_bug")
+    runs.makepyfile(
+        buggy="""
+from sentrio.modules import Context, Module
+
+module = Module("buggy")
+
+@module.command("buggy.divide")
+def divide(ctx: Context) -> float:
+    return 1 / 0
+"""
+    )
+    tests = """
+import signal
+from contextlib import suppress
+from sentrio.testing import NODE, ServerProcess
+
+def divide():
+    words = ("--loadmodule", str(Path("buggy.py").absolute()), "--loglevel", "nothing")
+    with ServerProcess(NODE, *words) as server, suppress(Exception):
+        server.call("BUGGY.DIVIDE")
+
+def test_passes():
+    divide()
+
+@pytest.mark.provokes_bug
+def test_on_purpose():
+    divide()
+
+def test_times_out():
+    with ServerProcess() as server:
+        server.send_signal(signal.SIGSEGV)
+        server.wait_for_exit()
+    fail_first("crash")
+"""
+    result = run(runs, tests, workers=1)
+    assert closing(result) == "2 failed, 1 passed"
+    result.stdout.fnmatch_lines(
+        ["*Unexpected error in 'buggy.divide'*", "*Fatal Python error: Segmentation fault*"]
+    )
+    (runs.path / "crash").unlink()
+    assert_not_repeated(runs.runpytest("--flaky=flaky.txt", "-k", "test_times_out"))
+
+
+def read_from_silent_peer() -> None:
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        ours.settimeout(0.001)
+        ours.recv(1)
+
+
+def ping_silent_server() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        connection = redis.Connection(*server.getsockname(), socket_timeout=0.001)
+        connection.send_command("PING")
+        connection.read_response()
+
+
+async def sleep_too_long() -> None:
+    with trio.fail_after(0):
+        await trio.sleep_forever()
+
+
+def refuse() -> None:
+    raise ConnectionRefusedError
+
+
+def time_out_in_cleanup() -> None:
+    try:
+        raise AssertionError("a write is lost")
+    finally:
+        read_from_silent_peer()
+
+
+class WrongReply(Background):
+    def run(self) -> None:
+        raise AssertionError("a reply is wrong")
+
+
+def time_out_beside_wrong_reply() -> None:
+    with WrongReply():
+        read_from_silent_peer()
+
+
+@pytest.mark.parametrize(
+    ("fail", "is_timeout"),
+    [
+        (read_from_silent_peer, True),
+        (ping_silent_server, True),
+        (lambda: trio.run(sleep_too_long), True),
+        (lambda: subprocess.run(["sleep", "60"], timeout=0.001, check=False), True),
+        (lambda: wait_until(refuse, timeout=0), True),
+        (lambda: wait_until(lambda: {}.get("key") == "value", timeout=0), False),
+        (refuse, False),
+        (time_out_in_cleanup, False),
+        (time_out_beside_wrong_reply, False),
+    ],
+)
+def test_only_a_missing_answer_is_a_timeout(fail: Callable[[], object], is_timeout: bool) -> None:
+    with pytest.raises(Exception) as raised:  # noqa: PT011
+        fail()
+    assert second_run.is_timeout(raised.value) == is_timeout
+
+
+def test_servers_log_unexpected_errors_through_one_method() -> None:
+    """`Log.warning` would keep such an error out of the bug log."""
+    pattern = re.compile(r"\.warning\(\s*f?\"[^\"]*unexpected error", re.IGNORECASE)
+    sources = [
+        path
+        for folder in ("cluster", "node", "sentinel", "sentrio/testing")
+        for path in (ROOT / folder).rglob("*.py")
+    ]
+    assert [path for path in sources if pattern.search(path.read_text())] == []
 
 
 def test_skipped_test_has_not_passed(runs: pytest.Pytester) -> None:
@@ -194,7 +324,7 @@ def test_skipped_test_has_not_passed(runs: pytest.Pytester) -> None:
 def test_server():
     if not is_first("server"):
         pytest.skip("no server")
-    assert False
+    raise TimeoutError
 """,
     )
     assert result.ret == pytest.ExitCode.TESTS_FAILED

@@ -17,12 +17,12 @@ from sentrio.cluster.operator.tool.backup.attempts import gather, is_transient
 from sentrio.cluster.operator.tool.backup.instant import Snapshotter
 from sentrio.cluster.operator.tool.backup.servers import Servers
 from sentrio.cluster.operator.tool.backup.snapshot import Snapshot
+from sentrio.cluster.operator.tool.backup.verification import TYPES
 from sentrio.node.client.address import Address
 from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.rdb.reader import RdbReader
 from sentrio.node.structures.collection import Limits
-from tests.keyspaces import CODECS
 from tests.workload.ledger import Outcome
 from tests.workload.shop import Order
 from tests.workload.shop_clients import ShopClient
@@ -76,7 +76,7 @@ class BackupClient(ShopClient):
 
 
 async def _read_values(snapshot: Snapshot) -> dict[bytes, Any]:
-    reader = RdbReader(CODECS, Limits())
+    reader = RdbReader(TYPES.codecs, Limits())
     values: dict[bytes, Any] = {}
     while data := await snapshot.read():
         values |= {record.key: record.value for record in reader.feed(data) if not record.db}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import traceback
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
@@ -13,6 +14,7 @@ import trio
 from sentrio.cluster.operator.cli.display import EventDisplay, ProgressMeter
 from sentrio.cluster.operator.deployment.errors import EXPECTED_ERRORS, Refused, find_failure
 from sentrio.node.client.errors import ErrorReply
+from sentrio.node.system.bug_log import record_bug
 
 MAX_LINES: Final = 100
 
@@ -25,6 +27,7 @@ def describe_failure(raised: Exception) -> str:
     if isinstance(error, EXPECTED_ERRORS):
         return str(error)
     logging.getLogger("console").error("Unexpected error", exc_info=raised)
+    record_bug(f"Unexpected error in the console:\n{''.join(traceback.format_exception(raised))}")
     return f"Unexpected {type(error).__name__}. The console's log has the details."
 
 

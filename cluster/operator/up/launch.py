@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Final
 
 import trio
+from sentrio.node.system.bug_log import record_bug
 
 from sentrio.cluster.operator.deployment.errors import EXIT_DONE, EXIT_PROBLEMS, get_exit_code
 from sentrio.cluster.operator.deployment.local import certificates
@@ -74,6 +75,7 @@ def launch(plan: ClusterPlan, folder: Path, request: str) -> tuple[int, socket.s
             code = trio.run(_supervise, plan, folder, claims, listener, theirs)
         except BaseException:
             traceback.print_exc()
+            record_bug(f"The supervisor has crashed:\n{traceback.format_exc()}")
         finally:
             sys.stdout.flush()
             sys.stderr.flush()

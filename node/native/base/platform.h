@@ -38,6 +38,15 @@
         __asm__ volatile("");                                           \
     })
 
+/* GCC and clang announce AddressSanitizer in different ways. */
+#if defined(__SANITIZE_ADDRESS__)
+#define WITH_ADDRESS_SANITIZER
+#elif defined(__has_feature)
+#if __has_feature(address_sanitizer)
+#define WITH_ADDRESS_SANITIZER
+#endif
+#endif
+
 #define UNLIKELY(condition) __builtin_expect(!!(condition), 0)
 
 #endif

@@ -7,6 +7,16 @@
 #define SLABS_MAX_BLOCK_BYTES ((size_t)4 << 20)
 #define SLABS_MIN_PAGES 4
 
+#ifdef WITH_ADDRESS_SANITIZER
+#include <sanitizer/asan_interface.h>
+#define SLABS_REDZONE_BYTES 16
+#define SLABS_QUARANTINE_BLOCKS 4096
+/* Marks a function that uses the list of free blocks, which lies in poisoned memory. */
+#define SLABS_UNCHECKED __attribute__((no_sanitize("address")))
+#else
+#define SLABS_UNCHECKED
+#endif
+
 typedef struct Slab {
     _Alignas(16) void *free;      /* a list of free blocks, each pointing to the next */
     struct Slab *next, *previous; /* in the ring of its class; `next` is NULL outside it */
@@ -65,6 +75,10 @@ slabs_create(Slab header)
     Slab *slab = (Slab *)pages_alloc(header.page_count);
     if (slab == NULL)
         return NULL;
+#ifdef WITH_ADDRESS_SANITIZER
+    ASAN_POISON_MEMORY_REGION(slab, header.page_count * PAGES_UNIT_BYTES);
+    ASAN_UNPOISON_MEMORY_REGION(slab, sizeof *slab);
+#endif
     *slab = header;
     uint8_t *offsets = slabs_page_offsets + ((char *)slab - pages_base) / PAGES_UNIT_BYTES;
     for (size_t at = 0; at < (header.block_size > SLABS_MAX_CLASS_BYTES ? 1 : header.page_count);
@@ -74,7 +88,7 @@ slabs_create(Slab header)
 }
 
 /* Give the first slab of a class a list of free blocks. Return 0 if out of memory. */
-static int
+static SLABS_UNCHECKED int
 slabs_refill(Slab *ring)
 {
     while (ring->next != ring && ring->next->used == ring->next->capacity)
@@ -116,7 +130,7 @@ slabs_malloc_slowly(PyMemAllocatorEx *previous, size_t size)
     return previous->malloc(previous->ctx, size);
 }
 
-static void *
+static SLABS_UNCHECKED void *
 slabs_malloc(void *context, size_t size)
 {
     Slab *slab;
@@ -159,7 +173,7 @@ slabs_update(Slab *slab)
         slabs_replace_spare(class, slab);
 }
 
-static void
+static SLABS_UNCHECKED void
 slabs_free(void *context, void *block)
 {
     PyMemAllocatorEx *previous = context;
@@ -205,6 +219,67 @@ slabs_realloc(void *context, void *block, size_t size)
     return other;
 }
 
+#ifdef WITH_ADDRESS_SANITIZER
+/* AddressSanitizer knows only the blocks of malloc(), so these functions tell it about ours. Every
+   byte of a slab is poisoned, except for the header and the bytes that callers have asked for. */
+
+static void *
+slabs_checked_malloc(void *context, size_t size)
+{
+    void *block = slabs_malloc(context, size + SLABS_REDZONE_BYTES);
+    if (slabs_find(block) != NULL)
+        ASAN_UNPOISON_MEMORY_REGION(block, Py_MAX(size, 1));
+    return block;
+}
+
+/* A freed block waits in a queue. If it were reused at once, a stale pointer would seem valid. */
+static void
+slabs_checked_free(void *context, void *block)
+{
+    static void *quarantine[SLABS_QUARANTINE_BLOCKS];
+    static size_t last;
+    const Slab *slab = slabs_find(block);
+    if (slab != NULL) {
+        (void)*(volatile char *)block; /* This read reports a block that is freed twice. */
+        ASAN_POISON_MEMORY_REGION(block, slab->block_size);
+        void **place = &quarantine[++last % SLABS_QUARANTINE_BLOCKS], *oldest = *place;
+        *place = block;
+        block = oldest;
+    }
+    slabs_free(context, block);
+}
+
+static void *
+slabs_checked_calloc(void *context, size_t count, size_t size)
+{
+    if (count * size > SLABS_MAX_BLOCK_BYTES)
+        return slabs_calloc(context, count, size);
+    void *block = slabs_checked_malloc(context, count * size);
+    return block == NULL ? NULL : memset(block, 0, count * size);
+}
+
+/* The block always moves, so that any use of its old address is reported. */
+static void *
+slabs_checked_realloc(void *context, void *block, size_t size)
+{
+    const Slab *slab = slabs_find(block);
+    if (slab == NULL && block != NULL)
+        return slabs_realloc(context, block, size);
+    void *other = slabs_checked_malloc(context, size);
+    if (other != NULL && block != NULL) {
+        const char *end = __asan_region_is_poisoned(block, slab->block_size);
+        memcpy(other, block, Py_MIN(size, (size_t)(end - (char *)block)));
+        slabs_checked_free(context, block);
+    }
+    return other;
+}
+
+#define SLABS_FUNCTIONS \
+    slabs_checked_malloc, slabs_checked_calloc, slabs_checked_realloc, slabs_checked_free
+#else
+#define SLABS_FUNCTIONS slabs_malloc, slabs_calloc, slabs_realloc, slabs_free
+#endif
+
 int
 slabs_install(void)
 {
@@ -231,8 +306,7 @@ slabs_install(void)
     for (int at = 0; at < 2; at++) {
         PyMemAllocatorDomain domain = at ? PYMEM_DOMAIN_OBJ : PYMEM_DOMAIN_MEM;
         PyMem_GetAllocator(domain, &slabs_previous[at]);
-        PyMem_SetAllocator(domain, &(PyMemAllocatorEx){&slabs_previous[at], slabs_malloc,
-                                                       slabs_calloc, slabs_realloc, slabs_free});
+        PyMem_SetAllocator(domain, &(PyMemAllocatorEx){&slabs_previous[at], SLABS_FUNCTIONS});
     }
     return 1;
 }

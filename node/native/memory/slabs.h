@@ -6,7 +6,9 @@
 
    The blocks of a slab have one of 128 sizes: the multiples of 16 up to 512 bytes, and then 16
    sizes for each doubling. A block of more than 32 kB is a slab of its own. Blocks of more than
-   4 MB, and those that existed before, belong to the previous allocator. Callers hold the GIL. */
+   4 MB, and those that existed before, belong to the previous allocator. Callers hold the GIL.
+
+   In a build with AddressSanitizer, free blocks and a margin after each block are poisoned. */
 
 #ifndef SENTRIO_MEMORY_SLABS_H
 #define SENTRIO_MEMORY_SLABS_H
@@ -20,7 +22,7 @@ int slabs_install(void);
 
 /* Return whether an address lies in a slab that has more than a sixteenth free, other than the one
    that is being filled. If all such blocks are reallocated, the slabs end up full or empty.
-   Without slabs_install(), as under the sanitizers, this is true of every address. */
+   Without slabs_install(), as with PYTHONMALLOC=malloc, this is true of every address. */
 int slabs_is_sparse(const void *address);
 
 /* Free the empty slab that each size keeps for its next block. */

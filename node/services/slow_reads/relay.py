@@ -39,7 +39,7 @@ def take_report(engine: Engine, command: Command, child: ReadChild) -> Report | 
     engine.keyspace.statistics.misses += report.misses
     if report.trace:
         engine.statistics.unexpected += 1
-        engine.log.warning(f"Unexpected error in '{command.name.decode()}':\n{report.trace}")
+        engine.log.unexpected_error(f"'{command.name.decode()}'", report.trace)
     return report
 
 

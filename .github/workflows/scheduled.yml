@@ -1,0 +1,50 @@
+# Every night, runs what takes too long for .ci/run. `tests/long --help` describes the parts.
+name: scheduled
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+    inputs:
+      first-seed:
+        description: The simulation's first seed. By default, it comes from the clock.
+        type: string
+
+permissions:
+  contents: read
+
+concurrency:
+  group: scheduled
+
+jobs:
+  long:
+    name: ${{ matrix.part }}
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [marked, examples, seeds, kills, sanitizers, compiled, chaos, partitions, redis-py, coverage]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 350
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - run: .ci/run --packages-only
+      - if: matrix.part == 'coverage'
+        name: Put the runner's Python 3.14 on the path
+        run: sudo ln -s "$RUNNER_TOOL_CACHE"/Python/3.14.*/x64/bin/python3.14 /usr/local/bin/
+      # As root, because the tests of partitions and of the documentation make network namespaces.
+      # With CI=true, a test fails instead of being skipped if a program is missing.
+      - name: tests/long ${{ matrix.part }}
+        env:
+          PART: ${{ matrix.part }}
+          FIRST_SEED: ${{ inputs.first-seed }}
+        run: |
+          sudo git config --system --add safe.directory '*'
+          sudo env "PATH=$PATH" CI=true "FIRST_SEED=$FIRST_SEED" tests/long "$PART"
+      - uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
+        if: failure()
+        with:
+          name: failures-${{ matrix.part }}
+          path: build/fuzz/*-*
+          if-no-files-found: ignore
