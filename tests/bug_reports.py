@@ -45,6 +45,8 @@ def pytest_runtest_makereport(
         report.sections.append((SECTION, bugs))
         if not report.failed:
             report.outcome = "failed"
-            report.longrepr = f"A server has crashed or had an unexpected error. {bugs.splitlines()[0]}"
+            report.longrepr = (
+                f"A server has crashed or had an unexpected error. {bugs.splitlines()[0]}"
+            )
             vars(report).pop("wasxfail", None)  # pytest would not count the failure otherwise
     return report

@@ -125,7 +125,15 @@ def build_compiled() -> None:
     with tempfile.TemporaryDirectory() as sources:
         for name in ("sentrio", "stubs"):
             shutil.copytree(ROOT / name, Path(sources, name), ignore=BUILT_FILES)
-        install = ["-m", "pip", "install", "--quiet", "--no-deps", f"--target={COMPILED_FOLDER}", "."]
+        install = [
+            "-m",
+            "pip",
+            "install",
+            "--quiet",
+            "--no-deps",
+            f"--target={COMPILED_FOLDER}",
+            ".",
+        ]
         run_build(Path(sources), COMPILED_FLAGS, install)
     stamp.write_text(wanted)
 

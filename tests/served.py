@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -19,21 +19,13 @@ from sentrio.node.system.network import SystemNetwork
 from sentrio.testing import free_port
 
 
-class Faulty(Component):
-    """A component whose periodic work always fails."""
-
-    ticks = 0
-
-    def tick(self, now_ns: int) -> None:
-        self.ticks += 1
-        raise ZeroDivisionError
-
-
 @asynccontextmanager
-async def serving(log: Path, *options: bytes) -> AsyncIterator[tuple[Server, int]]:
+async def serving(
+    log: Path, *options: bytes, extras: Sequence[type[Component]] = ()
+) -> AsyncIterator[tuple[Server, int]]:
     """Run a server in this process, and yield it and its port.
 
-    ``options`` are command line words.
+    ``options`` are command line words. ``extras`` are components to add.
     """
     port = free_port()
     config = make_config()
@@ -44,7 +36,7 @@ async def serving(log: Path, *options: bytes) -> AsyncIterator[tuple[Server, int
         Log(clock, path=os.fspath(log)),
         clock,
         SystemNetwork(),
-        lambda server, others: [Faulty(server.engine)],
+        lambda server, others: [extra(server.engine) for extra in extras],
     )
     ready = trio.Event()
     async with trio.open_nursery() as nursery:

@@ -561,7 +561,9 @@ class Server:
             except Exception:
                 # A bug in one component must not end the server.
                 engine.statistics.unexpected += 1
-                self.log.unexpected_error(f"the periodic work of {type(component).__name__}", traceback.format_exc())
+                self.log.unexpected_error(
+                    f"the periodic work of {type(component).__name__}", traceback.format_exc()
+                )
             if engine.keyspace.pending:
                 engine.propagation.settle_background()
 

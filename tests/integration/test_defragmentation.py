@@ -79,4 +79,3 @@ def test_data_stay_the_same_while_sizes_drift(steps: int) -> None:
         wait_until(lambda: moved.info("persistence")["rdb_bgsave_in_progress"] == "0", "the save")
         assert ours("DEBUG", "RELOAD", "NOSAVE") == OK
         assert moved.call("DEBUG", "DIGEST") == still.call("DEBUG", "DIGEST")
-        assert "Unexpected" not in moved.log

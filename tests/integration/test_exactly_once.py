@@ -118,7 +118,6 @@ def test_plain_clients_get_every_reply_while_masters_are_killed(kills: int) -> N
                 client.stop()
         assert int(router.info("router")["router_recoveries"]) > 0
         assert router.call("WAIT", 1, 0) == 1
-        assert "Unexpected" not in "".join(each.log for each in (router, *cluster.nodes))
 
 
 @pytest.mark.long

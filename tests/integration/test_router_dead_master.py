@@ -37,7 +37,6 @@ def scene() -> Iterator[Scene]:
         cluster[0].kill()
         inquirer.send("INFO", "server")
         yield Scene(cluster, router, inquirer, subscriber)
-        assert "Unexpected" not in router.log
 
 
 def test_a_request_for_all_masters_ends_with_the_verdict(scene: Scene) -> None:

@@ -44,7 +44,6 @@ def cluster(port: int) -> Iterator[Cluster]:
 def router(cluster: Cluster) -> Iterator[RouterProcess]:
     with RouterProcess(cluster.nodes, "--router-timeout", "60000") as running:
         yield running
-        assert "Unexpected" not in running.log
 
 
 def list_masters(cluster: Cluster) -> list[ClusterNode]:

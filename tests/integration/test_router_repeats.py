@@ -28,7 +28,6 @@ def cluster() -> Iterator[Cluster]:
 def router(cluster: Cluster) -> Iterator[RouterProcess]:
     with RouterProcess(cluster.nodes) as running:
         yield running
-        assert "Unexpected" not in running.log
 
 
 @pytest.fixture

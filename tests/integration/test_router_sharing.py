@@ -65,7 +65,6 @@ def cluster(port: int) -> Iterator[Cluster]:
 def process(cluster: Cluster) -> Iterator[RouterProcess]:
     with RouterProcess(cluster.nodes) as running:
         yield running
-        assert "Unexpected" not in running.log
 
 
 @pytest.fixture(params=["process", "port of a node"])

@@ -9,8 +9,8 @@ import socket
 import time
 
 import pytest
-from sentrio.node.system.bug_log import BUG_LOG_VARIABLE
 
+from sentrio.node.system.bug_log import BUG_LOG_VARIABLE
 from sentrio.testing import ServerProcess, scale_timeout, wait_until
 from sentrio.testing.process import STOP_TIMEOUT
 from tests.conftest import StartServer

@@ -110,7 +110,6 @@ def node(shared_node: ServerProcess) -> Iterator[ServerProcess]:
     shared_node.call("CONFIG", "RESETSTAT")
     yield shared_node
     wait_without_children(shared_node)
-    assert "Unexpected" not in shared_node.log
 
 
 def fill_all_types(client: Client) -> None:
@@ -345,13 +344,11 @@ def shared_cluster() -> Iterator[Cluster]:
 
 
 @pytest.fixture
-def cluster(shared_cluster: Cluster) -> Iterator[Cluster]:
+def cluster(shared_cluster: Cluster) -> Cluster:
     for node in shared_cluster.nodes:
         wait_without_children(node)
     shared_cluster.router.call("CONFIG", "SET", *DEFAULTS)
-    yield shared_cluster
-    servers = (shared_cluster.router, *shared_cluster.nodes)
-    assert "Unexpected" not in "".join(each.log for each in servers)
+    return shared_cluster
 
 
 def test_a_router_serves_others_and_keeps_the_order(cluster: Cluster) -> None:

@@ -521,6 +521,7 @@ def test_in_vain_keeps_its_place(server: LocalServer, pusher: LocalClient) -> No
     assert order == [first.session, second.session]
 
 
+@pytest.mark.provokes_bug
 def test_a_bug_hurts_nobody_else(server: LocalServer, pusher: LocalClient) -> None:
     server.engine.table.install(GROUP)
     broken = wait(server, "WAITFAIL", "k")

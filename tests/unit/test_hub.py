@@ -14,6 +14,7 @@ import trio
 import trio.lowlevel
 
 from sentrio.node.engine.command import Command
+from sentrio.node.engine.component import Component
 from sentrio.node.engine.guards import STAGE_ACL
 from sentrio.node.engine.promises import SUPPRESSED, Promises
 from sentrio.node.engine.session import CLASS_NORMAL, CLASS_REPLICA, Session
@@ -22,9 +23,20 @@ from sentrio.node.server.connection import Connection
 from sentrio.node.server.hub import POLL_TIMEOUT_MS, READ_SIZE
 from sentrio.testing import scale_timeout
 from tests.inprocess import LocalServer
-from tests.served import Faulty, receive, serving
+from tests.served import receive, serving
 
 
+class Faulty(Component):
+    """A component whose periodic work always fails."""
+
+    ticks = 0
+
+    def tick(self, now_ns: int) -> None:
+        self.ticks += 1
+        raise ZeroDivisionError
+
+
+@pytest.mark.provokes_bug
 async def test_a_bug_costs_one_connection(tmp_path: Path) -> None:
     def fail(session: Session, command: Command, argv: list[bytes]) -> Reply:
         if command.name == b"echo":
@@ -33,7 +45,7 @@ async def test_a_bug_costs_one_connection(tmp_path: Path) -> None:
 
     log = tmp_path / "log"
     with trio.fail_after(scale_timeout(30)):
-        async with serving(log) as (server, port):
+        async with serving(log, extras=[Faulty]) as (server, port):
             server.engine.guards.add(STAGE_ACL, fail)
             async with (
                 await trio.open_tcp_stream("127.0.0.1", port) as other,
@@ -251,6 +263,7 @@ async def test_an_interval_that_the_system_refuses(tmp_path: Path) -> None:
             assert await receive(stream, 7) == b"+PONG\r\n"
 
 
+@pytest.mark.provokes_bug
 async def test_a_bug_in_the_reception_costs_one_connection(tmp_path: Path) -> None:
     log = tmp_path / "log"
     with trio.fail_after(scale_timeout(30)):

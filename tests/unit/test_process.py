@@ -134,6 +134,7 @@ def test_too_few_open_files(log: Log, monkeypatch: pytest.MonkeyPatch) -> None:
         process.adjust_open_files_limit(100, log)
 
 
+@pytest.mark.provokes_bug
 def test_an_exception_that_ends_the_server_is_logged_with_its_place(log: Log) -> None:
     crashes = process.CrashReports(log)
     for enabled in (True, False):

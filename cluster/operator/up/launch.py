@@ -20,7 +20,6 @@ from pathlib import Path
 from typing import Final
 
 import trio
-from sentrio.node.system.bug_log import record_bug
 
 from sentrio.cluster.operator.deployment.errors import EXIT_DONE, EXIT_PROBLEMS, get_exit_code
 from sentrio.cluster.operator.deployment.local import certificates
@@ -36,6 +35,7 @@ from sentrio.cluster.operator.up.ports import claim_next_port, claim_ports
 from sentrio.cluster.operator.up.requests import FOLLOWING_REQUESTS, ControlHandlers
 from sentrio.cluster.operator.up.supervisor import ClusterSupervisor
 from sentrio.node.client.address import LOOPBACK
+from sentrio.node.system.bug_log import record_bug
 
 DRAIN_TIMEOUT_SECONDS: Final = 10.0
 """How long to wait at exit for clients to read their final replies."""

@@ -123,6 +123,7 @@ STEPS = st.lists(st.sampled_from(["edit", "append"] * 3 + [*get_args(Step)]), ma
 @example(
     [("by-request", ["draw"]), ("by-value", ["unmeasurable"]), ("by-request", ["unmeasurable"])]
 )
+@pytest.mark.provokes_bug
 def test_replicas_agree(pair: Pair, requests: list[tuple[str, list[str]]]) -> None:
     pair.run("FLUSHALL")
     for name, steps in requests:
@@ -137,6 +138,7 @@ def test_an_unannounced_change_and_a_shared_object(pair: Pair) -> None:
     assert pair.master("DUMP", "a") != pair.master("DUMP", "b")
 
 
+@pytest.mark.provokes_bug
 def test_a_value_that_cannot_be_saved_keeps_its_old_content(pair: Pair) -> None:
     pair.run("FLUSHALL")
     pair.run("PROBE.BY-VALUE", "a", "b", "set")

@@ -53,7 +53,7 @@ def test_existing_rules_cover_a_new_module() -> None:
         admin, reader = server.connect(), server.connect()
         admin("ACL", "SETUSER", "reader", "on", "nopass", "~*", "+@all", "-@write")
         reader("AUTH", "reader", "")
-        admin("MODULE", "LOAD", TALLY)
+        assert admin("MODULE", "LOAD", TALLY) == OK
         assert reader("TALLY.TOP", "k") == []
         assert "NOPERM" in repr(reader("TALLY.ADD", "k", "tea"))
 
@@ -154,6 +154,7 @@ def test_a_timer_writes_only_when_a_client_could() -> None:
             assert read_log(log) == []
 
 
+@pytest.mark.provokes_bug
 def test_faults_in_callbacks_fail_no_command() -> None:
     module = Module("faulty")
     module.info("stats")(lambda server: {"ratio": 1 / 0})

@@ -245,6 +245,7 @@ async def test_nonsense_ends_the_connection(scene: Scene, data: bytes) -> None:
     assert reason.startswith("Protocol error")
 
 
+@pytest.mark.provokes_bug
 async def test_a_bug_costs_one_connection(scene: Scene) -> None:
     end = await scene.open()
     scene.machine.broken = True
