@@ -5,6 +5,8 @@
 | quick | `./run test`       | those in :data:`QUICK`, unless `slow` |
 | all   | `./run test --all` | all that are not marked `long`        |
 | long  | `tests/long`       | the rest, and many seeds and examples |
+
+A test is `long` if it has that marker, or if `tests/scheduled.txt` lists it.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ import gc
 import os
 from collections import Counter
 from collections.abc import Generator
+from pathlib import Path
 from typing import Final
 
 import pytest
@@ -47,6 +50,9 @@ QUICK: Final = (
 # Tests of servers wait for much of their time, so more of them run than there are cores.
 WORKERS_PER_CORE: Final = 2
 MAX_WORKERS: Final = 12
+SCHEDULE: Final = Path(__file__).with_name("scheduled.txt")
+COLLECTED: Final = pytest.StashKey[list[pytest.Item]]()
+"""All tests that a run has found, including those that it leaves out."""
 
 
 def long(*values: object, name: str | None = None) -> object:
@@ -83,10 +89,32 @@ def is_quick(item: pytest.Item) -> bool:
     )
 
 
+def read_schedule() -> set[str]:
+    """Return the entries of `scheduled.txt`, as `tests/FILE::TEST` or `tests/FILE::TEST[CASE]`."""
+    entries, file = set(), ""
+    for line in SCHEDULE.read_text().splitlines():
+        if line.startswith(" "):
+            entries.add(f"tests/{file}::{line.strip()}")
+        elif line and not line.startswith("#"):
+            file = line
+    return entries
+
+
+def list_names(item: pytest.Item) -> set[str]:
+    """Return the entries that would select a test: its own name, and that of all its cases."""
+    return {item.nodeid, item.nodeid.partition("[")[0]}
+
+
+# First, so that `-m long` sees the markers.
+@pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    config.stash[COLLECTED] = list(items)
+    scheduled = read_schedule()
     kept: list[pytest.Item] = []
     left_out: list[pytest.Item] = []
     for item in items:
+        if list_names(item) & scheduled:
+            item.add_marker(pytest.mark.long)
         if item.get_closest_marker("long"):
             is_wanted = config.getoption("long")
         elif is_quick_run(config):
@@ -122,7 +150,10 @@ def pytest_terminal_summary(
             "    ./run sanitize; ./run fuzz",
         ]
     if config.args_source is not pytest.Config.ArgsSource.ARGS and not config.getoption("long"):
-        lines += ["Millions of keys, thousands of seeds, and hours of chaos:", "    tests/long all"]
+        lines += [
+            "More variants, millions of keys, new seeds, and hours of chaos:",
+            "    tests/long all",
+        ]
     if lines:
         terminalreporter.section("not run")
         terminalreporter.line("\n".join(lines))

@@ -13,8 +13,8 @@ from tests.applications.packages import ISOLATED
 from tests.applications.programs import Programs
 from tests.applications.target import Target
 
-# The first test installs the libraries.
-pytestmark = pytest.mark.timeout(scale_timeout(600))
+# The first test installs the libraries, which takes too long for CI.
+pytestmark = [pytest.mark.long, pytest.mark.timeout(scale_timeout(600))]
 
 Run = Callable[[str], None]
 

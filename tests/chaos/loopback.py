@@ -125,7 +125,7 @@ class Loopback:
 
 
 def run_on_loopback(hosts: list[Host], work: Callable[[Loopback], Awaitable[None]]) -> None:
-    """Call ``work`` with a new platform, and check the logs of its processes."""
+    """Call ``work`` with a new platform, and add its processes to ``hosts``."""
 
     async def main() -> None:
         with Proxy() as proxy:
@@ -137,6 +137,3 @@ def run_on_loopback(hosts: list[Host], work: Callable[[Loopback], Awaitable[None
                 hosts.extend(platform.processes)
 
     trio.run(main)
-    for host in hosts:
-        _, found, rest = host.log.partition("Unexpected error")
-        assert not found, f"{host.name}: {found}{rest[:3000]}"

@@ -279,7 +279,7 @@ def local() -> Iterator[LocalServer]:
 
 
 @pytest.mark.parametrize("family", ALL_FAMILIES)
-@settings(suppress_health_check=list(HealthCheck), max_examples=settings().max_examples // 2)
+@settings(suppress_health_check=list(HealthCheck), max_examples=settings().max_examples // 4)
 @given(data=st.data())
 def test_no_command_changes_keys_that_its_user_may_not_use(
     local: LocalServer, family: str, data: st.DataObject

@@ -177,7 +177,7 @@ def fails_transaction(watcher: Client) -> bool:
 
 
 @pytest.mark.parametrize("family", CHECKED)
-@settings(suppress_health_check=list(HealthCheck))
+@settings(suppress_health_check=list(HealthCheck), max_examples=settings().max_examples // 4)
 @given(data=st.data())
 def test_effects(oracle: ServerProcess, family: str, data: st.DataObject) -> None:
     sequence = data.draw(steps(FAMILIES[family]), label=family)

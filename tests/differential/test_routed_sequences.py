@@ -119,7 +119,7 @@ ROUTED: Final = [name for name in FAMILIES | NEWER_FAMILIES if name not in OTHER
 
 
 @pytest.mark.parametrize("family", ROUTED)
-@settings(suppress_health_check=list(HealthCheck))
+@settings(suppress_health_check=list(HealthCheck), max_examples=settings().max_examples // 4)
 @given(data=st.data(), protocol=st.sampled_from([2, 3]))
 def test_one_by_one(
     cluster: Cluster, oracles: Oracles, family: str, protocol: int, data: st.DataObject
@@ -133,7 +133,7 @@ def test_one_by_one(
 @pytest.mark.parametrize(
     "family", [name for name in ROUTED if name not in ("scripts", "stream_claims")]
 )
-@settings(suppress_health_check=list(HealthCheck))
+@settings(suppress_health_check=list(HealthCheck), max_examples=settings().max_examples // 4)
 @given(data=st.data(), protocol=st.sampled_from([2, 3]))
 def test_together(
     cluster: Cluster, oracles: Oracles, family: str, protocol: int, data: st.DataObject

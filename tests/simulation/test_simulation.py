@@ -55,58 +55,53 @@ import os, runpy, sys
 sys.path.append(os.environ["SIMULATION_ROOT"])
 runpy.run_module("tests.simulation", run_name="__main__", alter_sys=True)
 """
-# `tests/long seeds` runs thousands.
+# Every world runs one seed, and these cheaper ones run more. `tests/long seeds` runs thousands.
 SEEDS = {
-    "backups": 1,
     "cluster": 3,
     "cross-slot": 5,
-    "everything": 3,
-    "everything-sync": 1,
-    "failovers": 1,
     "guarded": 2,
-    "kills": 1,
-    "moves": 1,
     "replication": 12,
-    "search": 1,
     "sentinel": 2,
-    "shop": 1,
     "sync": 15,
 }
-FIRST_SEEDS = {"everything-sync": 22}  # a small deployment
-LONG_WORLDS = ("backups", "failovers", "kills", "search", "shop")
+FIRST_SEEDS = {
+    "backups": 3,  # with JSON documents in a backup
+    "everything-sync": 22,  # a small deployment
+}
 MAX_SEEDS = 150
 MAX_OUTPUT = 20_000
 
 
-def simulate(*runs: list[str]) -> list[str]:
-    """Run the command once for each list of arguments, all at once, and return the outputs."""
-    environment = {**os.environ, "PYTHONHASHSEED": "0", "SIMULATION_ROOT": str(ROOT)}
-    processes = [
-        subprocess.Popen(
-            [sys.executable, "-P", "-c", START, *arguments],
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-            env=environment,
-        )
-        for arguments in runs
-    ]
-    outputs = [process.communicate()[0] for process in processes]
-    for process, output in zip(processes, outputs, strict=True):
-        assert process.returncode == 0, output[-MAX_OUTPUT:]
-    return outputs
+def simulate(world: str, seeds: int) -> list[str]:
+    """Run some seeds of a world in a new process. Assert success, and return their traces."""
+    words = ["--world", world, "--first", str(FIRST_SEEDS.get(world, 1)), "--seeds", str(seeds)]
+    done = subprocess.run(
+        [sys.executable, "-P", "-c", START, *words, "--trace"],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        env={**os.environ, "PYTHONHASHSEED": "0", "SIMULATION_ROOT": str(ROOT)},
+        check=False,
+    )
+    assert done.returncode == 0, done.stdout[-MAX_OUTPUT:]
+    *trace, _, summary = done.stdout.splitlines()
+    assert summary.startswith(f"{world}: {seeds} seeds")
+    assert len(trace) > 10
+    return trace
 
 
 @pytest.mark.timeout(scale_timeout(900))
-@pytest.mark.parametrize("world", [long(w) if w in LONG_WORLDS else w for w in WORLDS])
+@pytest.mark.parametrize("world", WORLDS)
 def test_nothing_breaks(world: str) -> None:
-    """The first seed runs twice, and must give the same trace each time."""
-    common = ["--world", world, "--first", str(FIRST_SEEDS.get(world, 1)), "--trace", "--seeds"]
-    whole, first = simulate([*common, str(SEEDS[world])], [*common, "1"])
-    assert f"{SEEDS[world]} seeds" in whole
-    trace = first.splitlines()[:-2]  # without the totals and the duration
-    assert len(trace) > 10
-    assert whole.splitlines()[: len(trace)] == trace
+    simulate(world, SEEDS.get(world, 1))
+
+
+@pytest.mark.timeout(scale_timeout(900))
+@pytest.mark.parametrize(
+    "world", [world if world in ("replication", "moves") else long(world) for world in WORLDS]
+)
+def test_a_seed_gives_the_same_trace_each_time(world: str) -> None:
+    assert simulate(world, 1) == simulate(world, 1)
 
 
 def _keep_id(history: History) -> None:

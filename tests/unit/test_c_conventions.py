@@ -6,6 +6,7 @@ import re
 import shutil
 import subprocess
 import sysconfig
+from pathlib import Path
 
 import pytest
 
@@ -48,11 +49,15 @@ def test_no_prefetch_is_left_for_the_compiler_to_remove() -> None:
 
 
 @pytest.mark.slow
-def test_every_file_compiles_alone_without_warnings() -> None:
+def test_every_file_compiles_alone_without_warnings(tmp_path: Path) -> None:
     if not shutil.which("cc"):
         pytest.skip("needs a C compiler")
     files = SOURCES + [path for path in HEADERS if not path.with_suffix(".c").exists()]
-    options = ["-fsyntax-only", "-Wall", "-Wextra", "-Werror", f"-I{NATIVE}"]
+    options = ["-Wall", "-Wextra", "-Werror", f"-I{NATIVE}"]
     options += ["-isystem", sysconfig.get_path("include")]
+    # Each file starts with this header. Parsing Python.h every time would take most of the test.
+    header = shutil.copy(NATIVE / "base/platform.h", tmp_path)
+    subprocess.run(["cc", *options, header, "-o", f"{header}.gch"], check=True)
+    options += ["-fsyntax-only", "-include", str(header)]
     done = subprocess.run(["cc", *options, *files], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
