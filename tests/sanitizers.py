@@ -14,6 +14,7 @@ from __future__ import annotations
 import hashlib
 import os
 import platform
+import re
 import shutil
 import subprocess
 import sys
@@ -38,8 +39,14 @@ ENVIRONMENT: Final = {
     ),
     "UBSAN_OPTIONS": "halt_on_error=1:abort_on_error=1",
 }
+# Collecting tests is slow under the sanitizers, so only the files that can match are named.
 TESTS: Final = (
-    "tests/unit",
+    *(
+        str(path.relative_to(ROOT))
+        for path in sorted(ROOT.glob("tests/unit/**/test_*.py"))
+        if path.name.endswith("_commands.py")
+        or re.search("needs_c|implementation", path.read_text())
+    ),
     "tests/differential/test_lua_libraries.py",
     "tests/integration/test_hostile_bytes.py",
     # The tests of the C code itself, and those of the commands and sockets that depend on it.

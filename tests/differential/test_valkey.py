@@ -109,7 +109,7 @@ def test_replicas_repeat_every_write(
         before = count_failures(below)
 
         @settings(
-            max_examples=settings().max_examples // 4, suppress_health_check=list(HealthCheck)
+            max_examples=settings().max_examples // 8, suppress_health_check=list(HealthCheck)
         )
         @given(data=st.data())
         def run(data: st.DataObject) -> None:

@@ -110,7 +110,8 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
         before += [f"FOLDERS={' '.join(map(str, homes))}", *APART, "sh", "-e", "-c", script, "sh"]
         kinds += [PARTITION, SLOW, FULL]
     words = ["--seed", str(SEED), "--faults", str(FAULTS), "--kinds", ",".join(kinds)]
-    words += ["--pause", "0.5", "--length", "1.5", "3"]
+    # The partition must outlast the detection and the election, which a slow machine prolongs.
+    words += ["--pause", "0.5", "--length", str(scale_timeout(1.5)), str(scale_timeout(3))]
     quickly = ("--down-after", "1000")  # so that these short faults cause failovers
     with up(" ".join(node_command()), port, folder, *quickly, before=before) as cluster:
         cluster.wait_for("3 sentinels monitor the cluster")
@@ -183,7 +184,7 @@ def test_a_master_that_is_cut_off_is_replaced(run: Run) -> None:
     assert any(
         failover["shard"] == shard and failover["old"] == old and failover["time"] > cut["begun"]
         for failover in run.report["failovers"]
-    )
+    ), run.report
     assert len(run.faults(SLOW)) == 1
     assert CHAIN not in run.rules
 

@@ -78,6 +78,8 @@ def count_masters(document: Any) -> tuple[int, int]:
 
 
 @pytest.mark.timeout(scale_timeout(600))
+# In CI, the commands of docs/tutorial/shop.md resize a cluster.
+@pytest.mark.long
 def test_a_cluster_grows_and_shrinks(place: LocalCluster) -> None:
     place.start("--shards", "1")
     data = {f"key:{number}".encode(): os.urandom(2000) for number in range(2000)}

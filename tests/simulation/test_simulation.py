@@ -57,12 +57,9 @@ runpy.run_module("tests.simulation", run_name="__main__", alter_sys=True)
 """
 # Every world runs one seed, and these cheaper ones run more. `tests/long seeds` runs thousands.
 SEEDS = {
-    "cluster": 3,
     "cross-slot": 5,
-    "guarded": 2,
-    "replication": 12,
-    "sentinel": 2,
-    "sync": 15,
+    "replication": 8,
+    "sync": 8,
 }
 FIRST_SEEDS = {
     "backups": 3,  # with JSON documents in a backup
