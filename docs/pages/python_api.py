@@ -44,7 +44,12 @@ _CLASSES: Final[dict[str, tuple[type, ...]]] = {
         *(testing.ServerProcess, testing.ClusterNode),
         *(testing.SentinelProcess, testing.RouterProcess),
     ),
-    "Exceptions": (testing.StartFailed, testing.NotWhole, testing.Unsupported),
+    "Exceptions": (
+        testing.StartFailed,
+        testing.NotWhole,
+        testing.ConditionNotMet,
+        testing.Unsupported,
+    ),
 }
 _DOCUMENTED: Final = {each.__name__ for classes in _CLASSES.values() for each in classes}
 _MAX_SIGNATURE_COLUMNS: Final = 88

@@ -4,5 +4,5 @@ A branch is one of the two ways out of a conditional jump in the bytecode. So ea
 and `or` counts, and the figure is lower than one that counts by lines. It needs Python 3.14.
 
 coverage.py does not fit here. It saves its data when a process exits, but these tests kill their
-servers. It also parses the sources anew in each process, of which the tests start thousands.
+servers. It also parses the sources again in each process, of which the tests start thousands.
 """

@@ -87,7 +87,7 @@ if __name__ == "__main__":
     commands.add_parser("install")
     commands.add_parser("report").add_argument("folders", nargs=2, type=Path)
     options = parser.parse_args()
-    if sys.version_info < (3, 14):
+    if not hasattr(CodeType, "co_branches"):
         sys.exit("Branch coverage needs Python 3.14 or later. Run `tests/long coverage`.")
     if options.command == "install":
         install()

@@ -255,9 +255,7 @@ def read_from_silent_peer() -> None:
 
 def ping_silent_server() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
-        connection = redis.Connection(*server.getsockname(), socket_timeout=0.001)
-        connection.send_command("PING")
-        connection.read_response()
+        redis.from_url(f"redis://127.0.0.1:{server.getsockname()[1]}?socket_timeout=0.001").ping()
 
 
 async def sleep_too_long() -> None:
@@ -294,7 +292,7 @@ def time_out_beside_wrong_reply() -> None:
         (lambda: trio.run(sleep_too_long), True),
         (lambda: subprocess.run(["sleep", "60"], timeout=0.001, check=False), True),
         (lambda: wait_until(refuse, timeout=0), True),
-        (lambda: wait_until(lambda: {}.get("key") == "value", timeout=0), False),
+        (lambda: wait_until(lambda: False, timeout=0), False),
         (refuse, False),
         (time_out_in_cleanup, False),
         (time_out_beside_wrong_reply, False),
