@@ -44,8 +44,9 @@ if sys.version_info >= (3, 14):
                 return None  # Tests exhaust descriptors and disks. Try again next time.
         return sys.monitoring.DISABLE
 
-    if __name__ == "__recorder__" and VARIABLE in environ:
-        tool, events = sys.monitoring.COVERAGE_ID, sys.monitoring.events
+    tool, events = sys.monitoring.COVERAGE_ID, sys.monitoring.events
+    # Python may run a `.pth` file of a virtual environment twice.
+    if __name__ == "__recorder__" and VARIABLE in environ and not sys.monitoring.get_tool(tool):
         sys.monitoring.use_tool_id(tool, "branches")
         for event, side in (events.BRANCH_LEFT, "left"), (events.BRANCH_RIGHT, "right"):
             sys.monitoring.register_callback(tool, event, partial(record, environ[VARIABLE], side))

@@ -229,7 +229,7 @@ class NodePool:
         if isinstance(nodes, ErrorReply):
             if nodes.code == "LOADING":
                 raise StillLoading(f"{address}: {nodes.text}")
-            if nodes.code in ("NOAUTH", "NOPERM"):
+            if nodes.code in ("BUSY", "NOAUTH", "NOPERM"):
                 raise Unreachable(f"{address}: {nodes.text}")
             raise Refused(f"{address} is not a cluster node: {nodes.text}")
         try:

@@ -29,7 +29,8 @@ class Network(SystemNetwork):
     def __init__(self, nursery: trio.Nursery) -> None:
         self.nodes = {1: A, 2: B}  # by port
         self.writes: list[tuple[str, list[bytes]]] = []
-        self.loaded_at = -math.inf  # until then B is loading
+        self.loaded_at = -math.inf  # until then B answers with the refusal
+        self.refusal = b"-LOADING the dataset\r\n"
         self.disconnections = 0  # how many of the next requests end their connection
         self._nursery = nursery
 
@@ -50,7 +51,7 @@ class Network(SystemNetwork):
                     await stream.aclose()
                     return
                 if node == B and trio.current_time() < self.loaded_at:
-                    await stream.send_all(b"-LOADING the dataset\r\n")
+                    await stream.send_all(self.refusal)
                     continue
                 reply = self._answer(node, argv).encode()
                 await stream.send_all(b"$%d\r\n%b\r\n" % (len(reply), reply))
@@ -116,3 +117,11 @@ async def test_del_node_waits_for_a_node_that_is_loading(
         (other, [b"CLUSTER", b"FORGET", removed.encode()]),
         (removed, [b"CLUSTER", b"RESET", b"SOFT"]),
     ]
+
+
+async def test_a_node_that_runs_a_script_is_unreachable_and_not_refused(network: Network) -> None:
+    """Tools wait for an unreachable node or ask another one, but give up after a refusal."""
+    network.loaded_at, network.refusal = math.inf, b"-BUSY Redis is busy running a script.\r\n"
+    pool = NodePool(network, Address("h", PORTS[B]), Credentials(), 1.0)
+    with pytest.raises(Unreachable, match="BUSY"):
+        await pool.survey()
