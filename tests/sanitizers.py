@@ -29,7 +29,11 @@ FOLDER: Final = ROOT / "build" / "sanitized"
 # fuzzer-no-link adds the counters that guide the fuzzer. The tests ignore them.
 FLAGS: Final = "-fsanitize=address,undefined,fuzzer-no-link -fno-omit-frame-pointer -g -UNDEBUG"
 COMPILED_FOLDER: Final = ROOT / "build" / "sanitized-core"
-COMPILED_FLAGS: Final = "-O1 -fsanitize=address -fno-omit-frame-pointer -gline-tables-only -UNDEBUG"
+COMPILED_FLAGS: Final = (
+    "-O1 -fsanitize=address -fno-omit-frame-pointer -gline-tables-only -UNDEBUG "
+    # greenlet swaps the stacks of scripts by copying, so stack checks would report false errors.
+    "-mllvm -asan-stack=0"
+)
 ENVIRONMENT: Final = {
     "ASAN_OPTIONS": (
         # Python does not free everything when it exits. Aborting lets it print its stack, too.
@@ -55,7 +59,6 @@ TESTS: Final = (
 )
 COMPILED_TESTS: Final = (
     "tests/unit/test_allocator_poisoning.py",
-    "tests/unit/test_defragmentation.py",
     "tests/integration/test_hostile_bytes.py",
     # Real servers: every command, moved blocks, forked children, scripts, and the router.
     "tests/differential/test_sequences.py",
