@@ -29,6 +29,8 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
+      # Debian's packages would start Redis on the ports that docker-compose.yml publishes.
+      - run: sudo systemctl mask redis-server redis-sentinel
       - run: .ci/run --packages-only
       - if: matrix.part == 'coverage'
         name: Put the runner's Python 3.14 on the path
