@@ -15,6 +15,8 @@ from sentrio.cluster.mode.routing import CHANNELS, FIRST, NO_KEYS, find_kind
 from sentrio.cluster.router.dispatcher import Dispatcher
 from sentrio.cluster.router.ordering import claim_keys
 from sentrio.cluster.router.upstream import (
+    NOT_EXECUTED,
+    UNCONFIRMED,
     Callback,
     Identity,
     Pool,
@@ -83,6 +85,14 @@ PEER_COMMANDS: Final = frozenset(
         *(b"client|kill", b"client|list", b"client|pause", b"client|unblock", b"client|unpause"),
         *(b"hello", b"monitor", b"reset"),
     )
+)
+
+# Commands that decide how the client's later requests run: as whom, where, or in a transaction.
+STATEFUL: Final = frozenset((b"auth", b"hello", b"select", b"multi", b"exec", b"discard"))
+# The errors of an outage, which a single server would not have given.
+OUTAGE_ERRORS: Final = (
+    *(*NOT_EXECUTED, UNCONFIRMED),
+    *(b"-" + refusals.NODE_IS_FULL, b"-" + refusals.CONNECTION_KEEPS_CLOSING),
 )
 
 NO_TOUCH: Final = [b"CLIENT", b"NO-TOUCH", b"ON"]
@@ -212,6 +222,15 @@ class Client(Sender):
     def fence(self) -> None:
         self.is_fenced = True
         self.pool_is_current = False  # keeps the next request off the fast path
+
+    def note_failure(self, command: Command, wire: bytes) -> None:
+        """Disconnect the client after the reply ``wire`` if an outage failed a STATEFUL command.
+
+        The client may have pipelined more requests. They would run in the wrong database, as the
+        wrong user, or outside their transaction.
+        """
+        if command.name in STATEFUL and wire.startswith(OUTAGE_ERRORS):
+            self.session.closing = True
 
     def note_request(self, command: Command, argv: list[bytes]) -> None:
         """Keep CLIENT CACHING for one request or transaction, which may have to begin again."""

@@ -107,6 +107,7 @@ class Logins:
             return
         blocking = session.engine.blocking
         if wire[0] == ERROR:
+            client.note_failure(wait.command, wire)
             blocking.end(wait, Encoded(NO_LOGIN if wire.startswith(AUTH_ERRORS) else wire))
             return
         client.is_admitted = True
@@ -148,6 +149,7 @@ class Logins:
         """Switch the client to the identity of ``pool``, or reply with the node's error."""
         session = client.session
         count = len(session.engine.keyspace.databases)
+        client.note_failure(wait.command, wire)
         if wire.startswith((b"-WRONGPASS", NO_ACCESS)):
             self._dispatcher.refresh_soon()  # the nodes may have a new password
         if wire[0] != ERROR and pool.identity.db >= count:

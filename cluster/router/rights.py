@@ -22,12 +22,13 @@ from typing import TYPE_CHECKING, Final
 from sentrio.cluster.router.encoded import NULLS, read_items, read_pairs, read_text
 from sentrio.cluster.router.upstream import Identity
 from sentrio.node.acl.selector import RuleError, Selector
-from sentrio.node.acl.user import User
+from sentrio.node.acl.user import Denial, User
 from sentrio.node.acl.users import DEFAULT, find_context, find_database
 from sentrio.node.engine.command import ADMIN, NO_AUTH, Command
 from sentrio.node.protocol import refusals
+from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.replies import ERROR
-from sentrio.node.protocol.resp import NO_REPLY, Error, Reply, encode
+from sentrio.node.protocol.resp import NO_REPLY, Error, Reply, encode, encode_error
 from sentrio.node.services.access.log import AclLog
 from sentrio.node.services.clients.connection import WRONG_PASSWORD
 
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
     from sentrio.cluster.router.broadcasting import Broadcasting
     from sentrio.cluster.router.guard import Client, RouterGuard
     from sentrio.node.engine.blocking import Wait
+    from sentrio.node.engine.session import Session
     from sentrio.node.server.server import Server
 
 MAX_RULES_AGE_NS: Final = 100_000_000
@@ -94,6 +96,7 @@ class Rights:
         """
         if command.flags & NO_AUTH:
             return None
+        session = client.session
         name = client.user or DEFAULT
         rules = self._find_rules(name)
         is_current = client.checked_request is argv
@@ -101,13 +104,16 @@ class Rights:
             client.checked_request = []  # its memory is counted only while the client waits
         if is_current and client.rules_error:
             # After a refused MULTI, the commands behind it would run outside a transaction.
-            return None if command.name == b"multi" else Error(client.rules_error)
+            if command.name == b"multi":
+                return None
+            if session.transaction is None:  # otherwise the error makes the transaction fail
+                client.note_failure(command, encode_error(client.rules_error))
+            return Error(client.rules_error)
         if not rules.wire or (not is_current and (client.is_new_login or command.flags & ADMIN)):
             return self._wait_for_current(client, command, argv, rules)
         if not is_current and self._must_wait(client, rules):
             rules.waits.append((client, self._guard.block(client, command, argv)))
             return NO_REPLY
-        session = client.session
         user = rules.user
         if user is None:
             error = Error(WRONG_PASSWORD)
@@ -115,6 +121,8 @@ class Rights:
             error = NO_LOGIN
         else:
             denial = user.check(command, argv, find_database(session))
+            if denial is None and command.name == b"exec" and not user.unlimited:
+                denial = _check_transaction(user, session)
             if denial is None:
                 return None
             if is_current:
@@ -214,6 +222,25 @@ class Rights:
         """Return the router's part of ACL LOG, for a request that the nodes have accepted."""
         reply = self.log.execute(client.session, argv)
         return encode(reply, client.session.protocol)
+
+
+def _check_transaction(user: User, session: Session) -> Denial | None:
+    """Return a right that the session's transaction needs, but its user has lost since MULTI.
+
+    A node that denied MULTI would execute the queued commands one by one, and ignore WATCH.
+    """
+    transaction = session.transaction
+    if transaction is None or transaction.has_failed:
+        return None
+    database = session.db.index
+    multi = session.engine.table.find([b"MULTI"])
+    denial = user.check(multi, [b"MULTI"], database) if isinstance(multi, Command) else None
+    for queued in transaction.queue:
+        denial = denial or user.check(queued.command, queued.argv, database)
+        if queued.command.name == b"select":
+            index = parse_integer(queued.argv[1])
+            database = database if index is None or index < 0 else index
+    return denial
 
 
 def _finish_refresh(rules: UserRules, wire: bytes) -> None:

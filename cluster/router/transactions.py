@@ -24,7 +24,14 @@ from sentrio.cluster.router.cross_slot.coordination import NOT_ATOMIC
 from sentrio.cluster.router.cross_slot.planner import is_script, lock_keys
 from sentrio.cluster.router.cursors import SCANS, ScanStep
 from sentrio.cluster.router.encoded import read_items, write_items
-from sentrio.cluster.router.guard import MULTI_SLOT, NO_SLOT, UNSHAREABLE, Client, RouterGuard
+from sentrio.cluster.router.guard import (
+    MULTI_SLOT,
+    NO_SLOT,
+    OUTAGE_ERRORS,
+    UNSHAREABLE,
+    Client,
+    RouterGuard,
+)
 from sentrio.cluster.router.keyless import find_error
 from sentrio.cluster.router.merging import ReplyCollector, take_first
 from sentrio.cluster.router.upstream import (
@@ -106,7 +113,14 @@ class TransactionRouter:
             keys.setdefault(key_slot(key), []).append(key)
         client.watched |= dict.fromkeys(keys)
         batch, index = client.add()
-        collector = ReplyCollector(client, len(keys), take_first, partial(batch.fulfill, index))
+
+        def finish(wire: bytes) -> None:
+            # A pipelined transaction must not run without the watches that an outage has failed.
+            if client.watched and wire.startswith(OUTAGE_ERRORS):
+                client.watch_lost = True
+            batch.fulfill(index, wire)
+
+        collector = ReplyCollector(client, len(keys), take_first, finish)
         for number, (slot, names) in enumerate(keys.items()):
             take = partial(collector.take, number)
             self._guard.ask(client.pool, [argv[0], *names], slot, take, False, client)

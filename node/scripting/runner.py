@@ -420,8 +420,7 @@ class Runner:
         cluster = engine.cluster
         if cluster is None:
             return None
-        is_routed = serves_router(run.caller)
-        if is_routed and command.name in ALL_KEYS_COMMANDS:
+        if command.name in ALL_KEYS_COMMANDS and serves_router(run.caller):
             if needs_other_shards(cluster, command.name, argv):
                 return refusals.SCRIPT_NEEDS_ALL_SHARDS
         client.asking = run.asking
@@ -431,7 +430,7 @@ class Runner:
             for beginning, replacement in REROUTED:
                 if text.startswith(beginning):
                     return adapt_cluster_error(run.caller, replacement)
-            remedy = _suggest_hash_tag(argv) if is_routed else b""
+            remedy = _suggest_hash_tag(argv) if serves_router(run.caller) else b""
             return adapt_cluster_error(run.caller, NOT_LOCAL + remedy)
         if run.script.flags is not None and not run.script.flags & ALLOW_CROSS_SLOT:
             for position in command.key_positions(argv):

@@ -116,6 +116,21 @@ def test_a_transaction_needs_the_right_to_multi(router: int) -> None:
         assert fails(client("MULTI"), b"NOPERM")
 
 
+@pytest.mark.parametrize("revoked", ["-multi", "resetkeys (+@all ~a*) (+@all ~b*)"])
+def test_a_right_that_is_revoked_before_exec_aborts_the_transaction(
+    process: int, revoked: str
+) -> None:
+    keys = ("a:queued", "a:queued" if revoked == "-multi" else "b:queued")
+    with Client(process) as admin, Client(process) as client:
+        assert admin("AUTH", PASSWORD) == OK
+        log_in(client, "demoted", "+@all")
+        assert client("MULTI") == OK
+        assert client("MSET", keys[0], 1, keys[1], 1) == Simple(b"QUEUED")
+        assert admin("ACL", "SETUSER", "demoted", *revoked.split()) == OK
+        assert fails(client("EXEC"), b"EXECABORT")
+        assert admin("EXISTS", *keys) == 0
+
+
 def test_flushing_the_scripts_of_the_router_needs_authentication(process: int) -> None:
     with Client(process) as client, Client(process) as anonymous:
         log_in(client, "scripter", "+@all", "-script|show")  # so the nodes do not tell the text

@@ -5,15 +5,16 @@ One master of two is no majority, so the nodes never agree that the other master
 
 from __future__ import annotations
 
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Final
 
 import pytest
 import trio
 
 from sentrio.node.client.address import Address
+from sentrio.node.client.codec import encode_requests
 from sentrio.node.client.connection import AsyncConnection
-from sentrio.node.client.errors import ErrorReply
+from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.login import Credentials
 from tests.simulation.two_shards import STILL_KEYS, TwoShards, get_machine, run_scenario
 
@@ -87,5 +88,44 @@ def test_a_minority_stops_as_in_redis_with_other_settings(line: str) -> None:
         await kill_second_shard(cluster)
         await trio.sleep(1)
         assert (await cluster.route(master, "SET", STILL_KEYS[0], 1)).code == "CLUSTERDOWN"
+
+    run_scenario(scenario, SHIPPED)
+
+
+@pytest.mark.parametrize(
+    ("is_new", "requests"),
+    [
+        (True, "MULTI; INCR {b}stray; DISCARD"),
+        (False, "SELECT 1; INCR {b}stray"),
+        (False, "AUTH someone secret; INCR {b}stray"),
+        (False, "WATCH {b}stray; MULTI; INCR {b}stray; EXEC"),
+    ],
+)
+def test_no_write_runs_behind_a_command_that_an_outage_has_failed(
+    is_new: bool, requests: str
+) -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        port = cluster.platform.port
+        lines = [f"cluster {cluster.first[0].host}:{port}", "router-timeout 5000"]
+        router = cluster.create("r", "router", lines)
+        router.start()
+        await cluster.order(router, "SET", STILL_KEYS[0], STILL_KEYS[0])
+        address = Address(router.host, port)
+        connection = AsyncConnection(cluster.platform.connector, address, Credentials(), 60)
+        with closing(connection):
+            if not is_new:
+                await connection.call("GET", STILL_KEYS[0])
+            nodes = [*cluster.first, *cluster.second]
+            for node in nodes:
+                node.crash(power=False)
+            pipeline = [request.split() for request in requests.split(";")]
+            (first,) = await connection.exchange(encode_requests(pipeline), 1)
+            assert isinstance(first, ErrorReply)
+            for node in nodes:
+                node.start()
+            with suppress(Unreachable):
+                for _ in pipeline[1:]:
+                    await connection.read()
+        assert await cluster.order(router, "GET", "{b}stray") is None
 
     run_scenario(scenario, SHIPPED)
