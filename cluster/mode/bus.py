@@ -150,8 +150,9 @@ class Bus:
         """Begin to connect to a node. The machine decides how long the attempt may take."""
         link = BusLink(node, False, self._now())
         self.links[link] = None
-        assert self._nursery is not None
-        self._nursery.start_soon(self._connect, link, node.ip, node.bus_port)
+        # On a busy machine, the first tick can come before `run`, which then connects the link.
+        if self._nursery is not None:
+            self._nursery.start_soon(self._connect, link, node.ip, node.bus_port)
         return link
 
     def close(self, link: ClusterLink) -> None:
@@ -182,6 +183,9 @@ class Bus:
         """Serve all links."""
         try:
             async with trio.open_nursery() as self._nursery:
+                for link in self.links:
+                    assert link.node is not None  # No listener has accepted a link yet.
+                    self._nursery.start_soon(self._connect, link, link.node.ip, link.node.bus_port)
                 for listener in self.listeners:
                     self._nursery.start_soon(self._accept, listener)
         finally:

@@ -113,3 +113,14 @@ async def test_nor_is_it_told_that_it_stands(scene: Scene) -> None:
     scene.bus.close(link)
     await trio.testing.wait_all_tasks_blocked()
     assert scene.machine.told == []
+
+
+async def test_a_link_that_is_opened_before_the_bus_runs_is_connected(
+    nursery: trio.Nursery,
+) -> None:
+    """On a busy machine, a node's first tick can come before the task of its bus has started."""
+    scene = Scene()
+    scene.bus.open(scene.node)
+    nursery.start_soon(scene.bus.run)
+    await trio.testing.wait_all_tasks_blocked()
+    assert scene.machine.told == ["opened"]
