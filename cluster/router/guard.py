@@ -88,7 +88,7 @@ PEER_COMMANDS: Final = frozenset(
 )
 
 # Commands that decide how the client's later requests run: as whom, where, or in a transaction.
-STATEFUL: Final = frozenset((b"auth", b"hello", b"select", b"multi", b"exec", b"discard"))
+STATEFUL: Final = frozenset((b"auth", b"hello", b"select", b"watch", b"multi", b"exec", b"discard"))
 # The errors of an outage, which a single server would not have given.
 OUTAGE_ERRORS: Final = (
     *(*NOT_EXECUTED, UNCONFIRMED),

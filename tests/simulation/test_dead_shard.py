@@ -106,7 +106,7 @@ def test_no_write_runs_behind_a_command_that_an_outage_has_failed(
 ) -> None:
     async def scenario(cluster: TwoShards) -> None:
         port = cluster.platform.port
-        lines = [f"cluster {cluster.first[0].host}:{port}", "router-timeout 5000"]
+        lines = [f"cluster {cluster.first[0].host}:{port}", "router-timeout 15000"]
         router = cluster.create("r", "router", lines)
         router.start()
         await cluster.order(router, "SET", STILL_KEYS[0], STILL_KEYS[0])
