@@ -13,7 +13,7 @@ from sentrio.testing import Cluster, ClusterNode, RouterProcess, free_port, wait
 from tests.certificates import Certificates
 from tests.clusters import OURS, make_cluster
 from tests.servers import node_command
-from tests.wire import OK, PONG, Client, Error, Push, Reply, Simple, call, client_id
+from tests.wire import OK, PONG, Client, Closed, Error, Push, Reply, Simple, call, client_id
 
 PASSWORD = "secret"
 
@@ -188,6 +188,15 @@ def test_all_logins_are_answered_without_nodes() -> None:
             client.send("AUTH", PASSWORD)
         assert fails(one.read(), b"CLUSTERDOWN")
         assert fails(other.read(), b"CLUSTERDOWN")
+
+
+def test_the_connection_ends_if_an_outage_fails_select() -> None:
+    words = ("--cluster", f"127.0.0.1:{free_port()}", "--router-timeout", "200")
+    with RouterProcess((), *words) as router, Client(router) as client:
+        client.send_raw(b"SELECT 1\r\nSET key value\r\n")
+        assert fails(client.read(), b"CLUSTERDOWN")
+        with pytest.raises(Closed):
+            client.read()
 
 
 @pytest.fixture(scope="module")

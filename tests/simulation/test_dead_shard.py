@@ -96,7 +96,6 @@ def test_a_minority_stops_as_in_redis_with_other_settings(line: str) -> None:
     ("is_new", "requests"),
     [
         (True, "MULTI; INCR {b}stray; DISCARD"),
-        (False, "SELECT 1; INCR {b}stray"),
         (False, "AUTH someone secret; INCR {b}stray"),
         (False, "WATCH {b}stray; MULTI; INCR {b}stray; EXEC"),
     ],
