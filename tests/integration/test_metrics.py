@@ -173,6 +173,9 @@ def test_exporter(start_node: StartServer) -> None:
 def test_exporter_finds_what_a_real_server_has(node: ServerProcess, oracle: ServerProcess) -> None:
     found: list[set[str]] = []
     for server in (node, oracle):
+        # An earlier test may have left latency events in a shared server, which add metrics.
+        server.call("CONFIG", "SET", "latency-monitor-threshold", 0)
+        server.call("LATENCY", "RESET")
         with run_exporter(server.port) as exporter:
             found.append({name for name, _ in scrape(exporter)})
     ours, theirs = found

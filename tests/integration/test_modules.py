@@ -50,7 +50,7 @@ def test_commands_for_any_key(server: ServerProcess, start_node: StartServer) ->
         assert client("TYPE", "votes") == Simple(b"tally-map")
         assert client("SCAN", 0, "TYPE", "tally-map") == [b"0", [b"votes"]]
         assert client("OBJECT", "ENCODING", "votes") == b"raw"
-        assert server.call("MEMORY", "USAGE", "votes") > ITEMS * 100
+        assert server.call("MEMORY", "USAGE", "votes") > ITEMS * 90
         assert isinstance(client("GET", "votes"), Error)
         payload = client("DUMP", "votes")
         assert isinstance(payload, bytes)

@@ -10,7 +10,15 @@ import pytest
 import redis
 
 from sentrio.node.client.errors import ErrorReply
-from sentrio.testing import Cluster, RouterProcess, Server, ServerProcess, free_port, wait_until
+from sentrio.testing import (
+    Cluster,
+    RouterProcess,
+    Server,
+    ServerProcess,
+    free_port,
+    scale_timeout,
+    wait_until,
+)
 from tests import spanning
 from tests.background import Background
 from tests.backups import back_up, expect, restore
@@ -29,7 +37,8 @@ ALL: Final = [len(KEYS), *KEYS]
 
 def fill(router: ServerProcess) -> None:
     """Create the index and its documents."""
-    with router.client() as client:
+    # The first index imports numpy. After redis-py's default timeout, it would be created twice.
+    with router.client(socket_timeout=scale_timeout(60)) as client:
         pipeline = client.pipeline(transaction=False)
         pipeline.flushall()
         pipeline.execute_command(*CREATE)

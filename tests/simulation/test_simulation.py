@@ -118,7 +118,7 @@ def _trust_the_log(acknowledgements: Acknowledgements, aim: WaitCondition) -> bo
     return acknowledgements._aof.state == ON
 
 
-def _tell_all(report: AckSender) -> bytes:
+def _tell_all(report: AckSender, is_complete: bool = True) -> bytes:
     """Report that the log has everything that is in memory."""
     position = b"%d" % report._link.position
     return encode_request([b"REPLCONF", b"ACK", position, b"FACK", position])
