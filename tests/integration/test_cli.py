@@ -91,7 +91,10 @@ def test_the_prompt_completes_confirms_and_is_interrupted(cluster: Cluster, tmp_
         cluster.wait_until(lambda: node.info("clients")["blocked_clients"] == "1")
         enter("\x03", "[2]>")
         enter("CLIENT INFO\r", "db=2")
-        terminal.wait_for("\x1b[?2004h")  # the line editor has the terminal again
+        # Ctrl-D is lost unless the line editor has the terminal again. The editor announces that
+        # with this sequence, as it has also done before the reply.
+        terminal.text = terminal.text.partition("db=2")[2]
+        terminal.wait_for("\x1b[?2004h")
         terminal.type("\x04")
         assert terminal.wait() == 0
 
