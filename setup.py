@@ -78,6 +78,7 @@ CORE = [
     "sentrio/node/engine/suspension.py",
     "sentrio/node/engine/tracker.py",
     "sentrio/node/engine/transaction.py",
+    "sentrio/node/engine/undo.py",
     "sentrio/node/keyspace/*.py",
     "sentrio/node/lua/conversion.py",
     "sentrio/node/migration/key_transfer.py",

@@ -366,6 +366,11 @@ def _find_access(name: str, flags: int) -> int:
     return ACCESS_WRITE if flags & (WRITE | NO_MANDATORY_KEYS) else 0  # the latter are scripts
 
 
+def _find_only_key(spec: CommandSpec) -> int:
+    first, last, _, is_movable = legacy_range(spec.keys)
+    return first if first == last and not is_movable and spec.keys and spec.keys[0].is_key else 0
+
+
 class Command:
     """A command as installed in one engine: its declaration, bound handler and statistics.
 
@@ -373,6 +378,7 @@ class Command:
     arity     the length of ``argv``, including the name; -n means at least n
     flags     a combination of WRITE, READONLY and the other flags of this module
     access    ACCESS_READ or ACCESS_WRITE if its reply depends on the data, otherwise 0
+    only_key  the index of its key if it always has exactly one, otherwise 0
     handler   called as ``handler(session, argv)``, see :meth:`Group.command`
 
     ``CommandTable.install`` creates it from a :class:`CommandSpec`. It corresponds to ``struct
@@ -385,6 +391,7 @@ class Command:
         "arity",
         "flags",
         "access",
+        "only_key",
         "handler",
         "subcommands",
         "container",
@@ -401,6 +408,7 @@ class Command:
         self.arity = spec.arity
         self.flags = spec.flags
         self.access = _find_access(spec.name, spec.flags)
+        self.only_key = _find_only_key(spec)
         self.handler = handler
         self.container: Command | None = None  # the parent of a subcommand
         self.subcommands: dict[bytes, Command] | None = None  # by lower-case name, for containers

@@ -16,12 +16,13 @@ and :mod:`.listing`, WATCH is in :mod:`.watches`, and per-type indexes are in
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
 from sentrio.node.keyspace.key_index import KeyIndex
 from sentrio.node.keyspace.key_table import object_memory
 from sentrio.node.keyspace.value_index import ValueIndex
-from sentrio.node.keyspace.watches import Watch, WatchedKeys, fail_watches
+from sentrio.node.keyspace.watches import Watch, WatchedKeys, report_to_watches
 from sentrio.node.structures.collection import Collection, Packable, Value
 
 if TYPE_CHECKING:
@@ -300,6 +301,25 @@ class Database:
 
     # Changing.
 
+    def keep(self, key: bytes) -> None:
+        """Let the undo log, if any, record ``key`` before its value is changed in place.
+
+        This has already happened for the keys that the running command declares as written. The
+        methods below do it themselves.
+        """
+        undo_log = self.keyspace.undo_log
+        if undo_log is not None:
+            undo_log.kept.keep(self, key)
+
+    def keep_bytes(self, value: bytearray, start: int, stop: int) -> None:
+        """Let the undo log, if any, record a string before it grows or is changed in place.
+
+        ``start`` and ``stop`` (exclusive) are the range that will be overwritten.
+        """
+        undo_log = self.keyspace.undo_log
+        if undo_log is not None:
+            undo_log.kept.keep_bytes(value, start, stop)
+
     def put(self, key: bytes, value: Value, keep_ttl: bool = False) -> None:
         """Store ``value`` under ``key``, replacing any value.
 
@@ -307,6 +327,8 @@ class Database:
         afterwards.
         """
         keyspace = self.keyspace
+        if keyspace.undo_log is not None:
+            self.keep(key)
         counter = -1
         if keyspace.lfu:
             counter = self.table.clock(key) if key in self.table else keyspace.lfu_initial()
@@ -347,6 +369,8 @@ class Database:
         ``KeyTable.create``). The caller must call :meth:`changed` afterwards.
         """
         keyspace = self.keyspace
+        if keyspace.undo_log is not None:
+            self.keep(words[1])
         count = self.table.create(kind, words, max_count, max_size, keyspace.boxed_now)
         if count:
             if keyspace.lfu:
@@ -392,6 +416,7 @@ class Database:
 
         The caller must call :meth:`changed` afterwards.
         """
+        self.keep(key)
         old = self.table.replace(key, value)
         if old is not None or type(value) is not bytes:
             self._account_replacement(key, old, value)
@@ -434,6 +459,7 @@ class Database:
 
         Unless ``keep``, the result may only be passed to :meth:`Trash.discard`.
         """
+        self.keep(key)
         entry = None if self.key_index is None else self.table.get_entry(key)
         value = self.table.take(key, keep)
         if value is None:
@@ -472,9 +498,14 @@ class Database:
 
     def signal_ready(self, key: bytes) -> None:
         """Mark ``key`` as ready, so that the engine serves the clients blocked on it."""
-        if key in self.blocking_keys:
-            self.keyspace.ready.append((self, key))
-            self.keyspace.pending = True
+        if key not in self.blocking_keys:
+            return
+        keyspace = self.keyspace
+        if keyspace.undo_log is None:
+            keyspace.ready.append((self, key))
+            keyspace.pending = True
+        else:
+            keyspace.undo_log.call_on_commit(partial(self.signal_ready, key))
 
     def changed_quietly(self, key: bytes, value: Collection, dirty: int = 1) -> None:
         """Record a change that neither fails watches nor emits an event, as of a consumer group."""
@@ -526,10 +557,12 @@ class Database:
 
     def set_deadline(self, key: bytes, deadline: int) -> None:
         """Set the expiry time of ``key``, which must exist, in Unix milliseconds."""
+        self.keep(key)
         self.table.set_deadline(key, deadline)
 
     def persist(self, key: bytes) -> bool:
         """Remove the deadline of ``key``. Return True if it had one."""
+        self.keep(key)
         return self.table.drop_deadline(key)
 
     # The indexes of data types.
@@ -608,7 +641,7 @@ class Database:
         if self.keyspace.lrm:
             self._update_lrm_clock(key)
         if key in self.watches:
-            fail_watches(self, key)
+            report_to_watches(self, key, True, key in self.table, False)
         for observer in self.keyspace.key_observers:
             observer.key_changed(self, key)
 

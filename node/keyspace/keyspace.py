@@ -17,8 +17,9 @@ from sentrio.node.keyspace.key_table import (
 )
 from sentrio.node.keyspace.logged_state import LoggedState
 from sentrio.node.keyspace.observer import KeyspaceObserver
-from sentrio.node.keyspace.replacement import clear, exchange, move_to_trash
+from sentrio.node.keyspace.replacement import DatabaseContents, Swap, clear, exchange
 from sentrio.node.keyspace.trash import Trash
+from sentrio.node.keyspace.undo_records import UndoRecords
 from sentrio.node.structures.collection import Limits
 
 
@@ -88,6 +89,7 @@ class Keyspace:
         "expire_command",
         "evict_command",
         "ready",
+        "undo_log",
         "statistics",
         "random",
         "expiry_inhibitors",
@@ -126,6 +128,8 @@ class Keyspace:
         self.pending = False
         # Keys that were created while clients are blocked on them, in the order of their creation.
         self.ready: list[tuple[Database, bytes]] = []
+        # Set while changes are recorded for a rollback, and their side effects are held back.
+        self.undo_log: UndoRecords | None = None
 
         # Observers. The lists are replaced, never changed, so an observer may leave during a call.
         self.observers: list[KeyspaceObserver] = []
@@ -258,6 +262,9 @@ class Keyspace:
 
     def emit(self, db: Database, key: bytes, event_class: int, event: bytes) -> None:
         """Pass on a keyspace event. Callers test `notify_flags` first, which is cheaper."""
+        if self.undo_log is not None:
+            self.undo_log.hold_event(db, key, event_class, event)
+            return
         for observer in self.observers:
             if observer.event_classes & event_class:
                 observer.event_emitted(db, key, event)
@@ -283,6 +290,9 @@ class Keyspace:
 
     def report_erased(self) -> None:
         """Report that all databases were flushed for good, not in order to load other data."""
+        if self.undo_log is not None:
+            self.undo_log.call_on_commit(self.report_erased)
+            return
         for observer in self.observers:
             observer.erased()
 
@@ -303,6 +313,12 @@ class Keyspace:
             return
         one, other = self.databases[first], self.databases[second]
         exchange(one, other)
+        if self.undo_log is not None:
+            self.undo_log.keep_replacement(Swap(one, other))
+        self.report_swap(one, other)
+
+    def report_swap(self, one: Database, other: Database) -> None:
+        """Report that two databases have exchanged their data."""
         for observer in self.observers:
             observer.swapped(one, other)
 
@@ -318,7 +334,7 @@ class Keyspace:
         """Free the data of another keyspace incrementally. It must not be used afterwards."""
         for db in other.databases:
             if db.count:
-                move_to_trash(db, self.trash)
+                DatabaseContents(db).move_to_trash(self.trash)
         other.databases.clear()  # they refer back to their keyspace
         self.trash.notify_added()
 

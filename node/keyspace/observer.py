@@ -38,7 +38,10 @@ class KeyspaceObserver:
         self.event_classes = event_classes
 
     def key_changed(self, db: Database, key: bytes) -> None:
-        """Called when a key was created, changed or deleted, except by the operations below."""
+        """Called when a key was created, changed or deleted, except by the operations below.
+
+        Under an undo log, this is called at once, and again if the change is rolled back.
+        """
 
     def event_emitted(self, db: Database, key: bytes, event: bytes) -> None:
         """Called for a keyspace event, such as ``hset`` or ``expired``."""
@@ -56,7 +59,10 @@ class KeyspaceObserver:
         """Called after :meth:`flushed` if all data were deleted for good, as by FLUSHALL."""
 
     def swapped(self, first: Database, second: Database) -> None:
-        """Called when two databases have exchanged their data."""
+        """Called when two databases have exchanged their data.
+
+        After the rollback of a flush, both are the database that has got its old data back.
+        """
 
     def loaded(self) -> None:
         """Called when loading from a file or a master has ended, even if it failed midway."""

@@ -8,7 +8,73 @@ from __future__ import annotations
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_table import make_table
 from sentrio.node.keyspace.trash import Trash
+from sentrio.node.keyspace.undo_records import Replacement
 from sentrio.node.keyspace.watches import fail_replaced_watches
+
+
+class DatabaseContents:
+    """All data of a database, which is about to replace or drop them."""
+
+    __slots__ = ("_table", "_key_index", "_value_indexes", "_value_memory", "memory")
+
+    def __init__(self, db: Database) -> None:
+        self._table = db.table
+        self._key_index = db.key_index
+        self._value_indexes = db.value_indexes
+        self._value_memory = db.value_memory
+        self.memory = db.memory
+
+    def move_to_trash(self, trash: Trash) -> None:
+        """Free the data incrementally. The caller must call ``Trash.notify_added`` afterwards."""
+        memory = self.memory
+        for index in self._value_indexes.values():
+            if index.memory:
+                memory -= index.memory
+                trash.defer(index, index.memory)
+        trash.discard_database(self._table, self._key_index, memory)
+
+    def restore(self, db: Database) -> None:
+        """Give the data back to their database, which must be empty."""
+        db.use_table(self._table)
+        db.key_index = self._key_index
+        db.value_indexes = self._value_indexes
+        db.value_memory = self._value_memory
+        db.expire_cursor = 0
+
+
+class Flush(Replacement):
+    """The flush of a database that has keys."""
+
+    __slots__ = ("_db", "_contents")
+
+    def __init__(self, db: Database) -> None:
+        self._db = db
+        self._contents = DatabaseContents(db)
+        self.memory = db.memory
+
+    def commit(self) -> None:
+        trash = self._db.keyspace.trash
+        self._contents.move_to_trash(trash)
+        trash.notify_added()
+
+    def roll_back(self) -> None:
+        self._contents.restore(self._db)
+        self._db.keyspace.report_swap(self._db, self._db)
+
+
+class Swap(Replacement):
+    """The exchange of the data of two databases."""
+
+    __slots__ = ("_one", "_other")
+
+    def __init__(self, one: Database, other: Database) -> None:
+        self._one = one
+        self._other = other
+        self.memory = 0
+
+    def roll_back(self) -> None:
+        exchange(self._one, self._other)
+        self._one.keyspace.report_swap(self._one, self._other)
 
 
 def clear(db: Database) -> int:
@@ -17,8 +83,10 @@ def clear(db: Database) -> int:
     keyspace = db.keyspace
     if count:
         fail_replaced_watches(db, None)
-        move_to_trash(db, keyspace.trash)
-        keyspace.trash.notify_added()
+        if keyspace.undo_log is None:
+            Flush(db).commit()
+        else:
+            keyspace.undo_log.keep_replacement(Flush(db))
         if db.key_index is not None:
             db.key_index = db.key_index.new_empty()
     db.use_table(make_table(keyspace.packer))
@@ -46,16 +114,6 @@ def exchange(one: Database, other: Database) -> None:
     one.expire_cursor, other.expire_cursor = other.expire_cursor, one.expire_cursor
     _signal_blocking_keys(one)
     _signal_blocking_keys(other)
-
-
-def move_to_trash(db: Database, trash: Trash) -> None:
-    """Move all data into the trash. The caller must replace them, or drop the database."""
-    memory = db.memory
-    for index in db.value_indexes.values():
-        if index.memory:
-            memory -= index.memory
-            trash.defer(index, index.memory)
-    trash.discard_database(db.table, db.key_index, memory)
 
 
 def _signal_blocking_keys(db: Database) -> None:

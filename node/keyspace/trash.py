@@ -43,8 +43,15 @@ class Trash:
         return len(self._items)
 
     def discard(self, value: Value) -> None:
-        """Free a value that no key holds any more: at once if small, otherwise incrementally."""
-        if isinstance(value, Collection) and len(value) > LAZYFREE_THRESHOLD:
+        """Free a value that no key holds any more: at once if small, otherwise incrementally.
+
+        A value that an undo log may restore is left to that log.
+        """
+        if not isinstance(value, Collection):
+            return
+        if value.journal is not None:
+            value.journal.is_discarded = True
+        elif len(value) > LAZYFREE_THRESHOLD:
             self._items.append(value)
             self.memory += value.accounted
             self.notify_added()

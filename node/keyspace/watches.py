@@ -6,6 +6,7 @@ A database lists the watches on its keys, and fails them when a key changes. EXE
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import mypyc_attr
@@ -92,14 +93,23 @@ class WatchedKeys:
         self.memory = 0
 
 
-def fail_watches(db: Database, key: bytes) -> None:
-    """Fail the transactions that watch ``key``, which has changed."""
-    gone = key not in db.table
-    for watch in list(db.watches[key].values()):
-        if watch.expired and gone:
-            # The key had already expired when the client began to watch it. Its deletion is
-            # no change, but the next change is one.
-            watch.expired = False
+def report_to_watches(db: Database, key: bytes, existed: bool, exists: bool, expired: bool) -> None:
+    """Fail the transactions that watch ``key``, which has changed. An undo log postpones this.
+
+    ``existed`` and ``exists`` say whether the key was stored before and after the change.
+    ``expired`` says that the key which is stored now has expired.
+    """
+    undo_log = db.keyspace.undo_log
+    if undo_log is not None:
+        undo_log.call_on_commit(partial(report_to_watches, db, key, existed, exists, expired))
+        return
+    watches = db.watches.get(key)
+    if watches is None:
+        return
+    for watch in list(watches.values()):
+        if (watch.expired or not existed) and (expired or not exists):
+            # The key was missing for this client, and still is. The next change counts.
+            watch.expired = expired
         else:
             watch.owner.fail()
 
@@ -111,7 +121,7 @@ def fail_replaced_watches(db: Database, replacement: Database | None) -> None:
     change (``touchAllWatchedKeysInDb`` in multi.c).
     """
     now = db.keyspace.now
-    for key, watches in list(db.watches.items()):
+    for key in list(db.watches):
         here = key in db.table
         there = replacement is not None and key in replacement.table
         if not here and not there:
@@ -121,8 +131,4 @@ def fail_replaced_watches(db: Database, replacement: Database | None) -> None:
             assert replacement is not None
             deadline = replacement.deadline(key)
             expired = deadline is not None and deadline <= now
-        for watch in list(watches.values()):
-            if (watch.expired or not here) and (expired or not there):
-                watch.expired = expired
-            else:
-                watch.owner.fail()
+        report_to_watches(db, key, here, there, expired)

@@ -17,7 +17,17 @@ from mypy_extensions import mypyc_attr
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_MODULE
 from sentrio.node.module_api.value_type import TypeMethods
-from sentrio.node.structures.module_value import ModuleValue
+from sentrio.node.structures.module_value import ModuleJournal, ModuleValue
+
+
+def keep_content(value: ModuleValue, methods: TypeMethods, saved: bytes | None) -> None:
+    """Give a value's journal, if any, a copy of the content, which the module may change.
+
+    ``saved`` is the serialized old content, if the module may have changed the content already.
+    """
+    journal = value.journal
+    if isinstance(journal, ModuleJournal) and not journal.is_copy and not methods.reverts_edits:
+        journal.keep_copy(methods.copy_content(value) if saved is None else methods.load(saved))
 
 
 @mypyc_attr(acyclic=True, free_list_len=1)
@@ -57,6 +67,8 @@ class OpenValue:
             data = methods.save(value)
             if data == self.saved and not self.is_set:
                 return
+            session.db.keep(self.key)  # the module may not have announced its change
+            keep_content(value, methods, self.saved)
             self._loaded = [methods.wrap(methods.load(data), value.limits).content]
             if session.engine.command_log.readers:
                 deadline = session.db.deadline(self.key)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from mypy_extensions import mypyc_attr
@@ -98,6 +99,21 @@ class Context:
     def delete(self, key: bytes, event: bytes | None = None) -> bool:
         """Delete a key of any type, and return whether it existed."""
         return self._invocation.delete(key, event)
+
+    @property
+    def may_roll_back(self) -> bool:
+        """Whether this command is a part of a transaction that may still be rolled back."""
+        return self._invocation.session.db.keyspace.undo_log is not None
+
+    def on_rollback(self, function: Callable[[], None]) -> None:
+        """Call a function if the transaction is rolled back. The last one passed is called first.
+
+        The server restores keys by itself. The function is for a module's other state, and for the
+        changes in place to values of a type with ``reverts_edits``. It must not use a Context.
+        """
+        undo_log = self._invocation.session.db.keyspace.undo_log
+        if undo_log is not None:
+            undo_log.call_on_roll_back(partial(self.server._revert, function))
 
     def may_read(self, prefix: bytes, db: int) -> bool:
         """Return whether this command may show the user every key with a prefix in a database."""

@@ -16,8 +16,9 @@ from sentrio.node.engine.command import MAY_REPLICATE, MODULE, NOSCRIPT, READONL
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_ROUTE
 from sentrio.node.engine.session import GATE_READS, GATE_RESTRICTED, MODULE_ADDRESS, Session
+from sentrio.node.engine.undo import keep_written_keys
 from sentrio.node.keyspace.database import EVENT_MODULE
-from sentrio.node.module_api.changes import OpenValue
+from sentrio.node.module_api.changes import OpenValue, keep_content
 from sentrio.node.module_api.value_type import TypeMethods
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import Error, Reply, ReplyError
@@ -154,6 +155,11 @@ class Invocation:
             return None
         if not isinstance(value, ModuleValue) or value.type_name != methods.name:
             raise ReplyError(WRONG_TYPE)
+        if db.keyspace.undo_log is not None and self.command.flags & WRITE:
+            if is_write:
+                db.keep(key)
+            opened = self._open.get(key)
+            keep_content(value, methods, None if opened is None else opened.saved)
         return value
 
     def _track(
@@ -223,6 +229,8 @@ class Invocation:
             self._replicate_values()  # the log must have them before the effects of this call
             if self._open and command.flags & MODULE and command.flags & WRITE:
                 self._release_values(command, argv)
+            if engine.keyspace.undo_log is not None:
+                keep_written_keys(session.db, command, argv)
             began_ns, spent_ns = engine.ended_ns, engine.statistics.spent_ns
             reply = engine.call(session, command, argv)
             # The duration of the module's command includes that of this one.

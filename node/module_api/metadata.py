@@ -7,6 +7,7 @@ snapshots and other shards all get complete revisions, and a deletion needs no t
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final, NamedTuple
 
 from sentrio.node.engine.engine import Engine
@@ -119,6 +120,9 @@ class Metadata(KeyspaceObserver):
             self.store(session, INITIAL)
 
     def _replace(self, revision: Revision) -> None:
+        undo_log = self._engine.keyspace.undo_log
+        if undo_log is not None:
+            undo_log.call_on_roll_back(partial(self._replace, self.revision))
         old, self.revision = self.revision.entries, revision
         for module in {**old, **revision.entries}:
             if old.get(module) != revision.entries.get(module):

@@ -149,6 +149,7 @@ class Module:
         measure: Callable[[T], int] = estimate_memory,
         copy: Callable[[T], T] | None = None,
         rewrite: Callable[[bytes, T], Iterable[list[bytes]]] | None = None,
+        reverts_edits: bool = False,
     ) -> ValueType[T]:
         """Declare a data type whose values are any Python objects.
 
@@ -165,11 +166,13 @@ class Module:
         measure          returns the bytes of memory that a value takes; by default an estimate
         copy             for COPY; by default ``load(save(value))``
         rewrite          returns the requests that recreate a key; by default a RESTORE
+        reverts_edits    the commands take back their own edits (:meth:`Context.on_rollback`).
+                         Otherwise a transaction that may roll back copies the values it writes
         """
         if any(each.name == name.lower() for each in self._declared.types):
             raise ValueError(f"The data type {name} is declared twice: rename one of them")
         loaders = {**(other_versions or {}), version: load}
-        methods = TypeMethods(name, version, save, loaders, measure, copy, rewrite)
+        methods = TypeMethods(name, version, save, loaders, measure, copy, rewrite, reverts_edits)
         self._declared.types.append(methods.data_type)
         return ValueType(methods)
 

@@ -150,6 +150,13 @@ class Server:
         self._background.add_task(task)
         return handle
 
+    def _revert(self, function: Callable[[], None]) -> None:
+        """Call a module's function for a rollback, which an exception must not interrupt."""
+        try:
+            function()
+        except BaseException as error:
+            self._report_bug(error)
+
     def _report_bug(self, error: BaseException) -> None:
         self._engine.statistics.unexpected += 1
         details = "".join(traceback.format_exception(error))

@@ -36,8 +36,10 @@ class TypeMethods:
         measure: Callable[[Any], Any],
         copy: Callable[[Any], Any] | None,
         rewrite: Callable[[bytes, Any], Iterable[list[bytes]]] | None,
+        reverts_edits: bool,
     ) -> None:
         self.name = name
+        self.reverts_edits = reverts_edits
         self.load = loaders[version]
         self._save = save
         self._loaders = loaders
@@ -93,10 +95,13 @@ class TypeMethods:
         except Exception as error:  # clients can send anything, and parsers raise many things
             raise ValueError(f"Invalid value of module type '{self.name}': {error!r}") from None
 
-    def _copy_value(self, value: ModuleValue) -> ModuleValue:
+    def copy_content(self, value: ModuleValue) -> Any:
+        """Return an independent copy of the content."""
         copy = self._copy
-        content = self.load(self.save(value)) if copy is None else copy(value.content)
-        return self.wrap(content, value.limits)
+        return self.load(self.save(value)) if copy is None else copy(value.content)
+
+    def _copy_value(self, value: ModuleValue) -> ModuleValue:
+        return self.wrap(self.copy_content(value), value.limits)
 
     def _list_requests(self, key: bytes, value: ModuleValue) -> Iterable[list[bytes]]:
         if self._rewrite is None:

@@ -15,6 +15,8 @@ from typing import Final
 
 from mypy_extensions import mypyc_attr
 
+from sentrio.node.structures.journal import Journal
+
 MAX_SMALL_ELEMENTS: Final = 512
 """Up to this many elements are kept in one dict or list; more need an incremental structure."""
 
@@ -118,13 +120,15 @@ class Collection:
 
     `memory` is the size of the value in bytes, for MEMORY USAGE and `maxmemory`. `accounted`
     belongs to the keyspace: it is the part of `memory` that the keyspace has added to its total.
+    `journal` is set while an undo log records the changes of the value.
     """
 
-    __slots__ = ("accounted", "limits", "memory")
+    __slots__ = ("accounted", "journal", "limits", "memory")
 
     def __init__(self, limits: Limits) -> None:
         self.memory = 0
         self.accounted = 0
+        self.journal: Journal | None = None
         self.limits = limits
 
     def __len__(self) -> int:
@@ -141,6 +145,10 @@ class Collection:
     def copy(self) -> Collection:
         """Return an independent value with the same elements and encoding, in O(n)."""
         raise NotImplementedError
+
+    def make_journal(self) -> Journal | None:
+        """Return an empty journal for this value, or None if an undo log should copy the value."""
+        return None
 
     def drain(self, budget: int) -> bool:
         """Delete about `budget` elements (up to a few dozen more) and return whether none are left.

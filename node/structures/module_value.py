@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from mypy_extensions import mypyc_attr
 
 from sentrio.node.structures.collection import Collection, Limits
+from sentrio.node.structures.journal import Journal
 
 HOLDER_BYTES: Final = 64
 
@@ -20,9 +21,42 @@ class ModuleValue(Collection):
     def __init__(self, limits: Limits, type_name: str, content: Any) -> None:
         self.limits = limits
         self.accounted = 0
+        self.journal = None
         self.memory = HOLDER_BYTES
         self.type_name = type_name
         self.content = content
 
     def __len__(self) -> int:
         return 1
+
+    def make_journal(self) -> ModuleJournal:
+        return ModuleJournal(self)
+
+
+@mypyc_attr(acyclic=True)
+class ModuleJournal(Journal):
+    """The old content of a module's value.
+
+    ``content`` is the original object, until a module gets the chance to change that in place. The
+    module API then replaces it by a copy, unless the module takes back its own changes.
+    """
+
+    __slots__ = ("content", "is_copy", "_memory")
+
+    def __init__(self, value: ModuleValue) -> None:
+        self.size = 0
+        self.is_discarded = False
+        self.content = value.content
+        self.is_copy = False
+        self._memory = value.memory
+
+    def keep_copy(self, content: Any) -> None:
+        """Replace ``content`` by a copy of it."""
+        self.content = content
+        self.is_copy = True
+        self.size = self._memory
+
+    def roll_back(self, value: Collection) -> None:
+        target = cast("ModuleValue", value)
+        target.content = self.content
+        target.memory = self._memory

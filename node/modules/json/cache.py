@@ -47,12 +47,22 @@ class TreeCache:
         if document.is_hot:
             self._sizes.move_to_end(ref(document))
         elif not self._is_idle(document):
-            document.tree, document.is_hot = to_tree(document), True
-            self._sizes[ref(document, self._remove)] = 0
-            self.resize(document, measure_memory(document.tree))
+            self.add(document, to_tree(document))
         document.used_at = self._server.monotonic()
         while self._memory > MAX_CACHE_BYTES and len(self._sizes) > MIN_CACHED_TREES:
-            self._evict_oldest()
+            self.discard(self._get_oldest())
+
+    def add(self, document: LargeDocument, tree: Json) -> None:
+        """Make a cold document hot, with this tree."""
+        document.tree, document.is_hot = tree, True
+        self._sizes[ref(document, self._remove)] = 0
+        self.resize(document, measure_memory(tree))
+
+    def discard(self, document: LargeDocument) -> None:
+        """Make a document cold."""
+        if document.is_hot:
+            document.drop_tree()
+            self._remove(ref(document))
 
     def resize(self, document: LargeDocument, growth: int) -> None:
         """Account for a hot document's tree that has grown by this many bytes."""
@@ -75,16 +85,11 @@ class TreeCache:
         assert document is not None
         return document
 
-    def _evict_oldest(self) -> None:
-        document = self._get_oldest()
-        document.drop_tree()
-        self._remove(ref(document))
-
     def _start_sweep(self, ctx: Context) -> None:
         if self._sizes:
             self._server.spawn(self._sweep())
 
     def _sweep(self) -> Iterator[None]:
         while self._sizes and self._is_idle(self._get_oldest()):
-            self._evict_oldest()
+            self.discard(self._get_oldest())
             yield

@@ -48,6 +48,7 @@ DOCUMENT: Final[ValueType[document.Document]] = module.data_type(
     measure=measure,
     copy=lambda value: document.make_document(document.to_text(value)),
     rewrite=lambda key, value: [[b"JSON.SET", key, b"$", document.to_text(value)]],
+    reverts_edits=True,
 )
 
 COMPLEXITY: Final = "O(N), where N is the size of the document or, if it is hot, of the values used"

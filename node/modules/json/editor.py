@@ -1,6 +1,6 @@
 """Changes a document's tree in place, and tracks its size without measuring all of it.
 
-Nothing can be undone, so a command checks all of its matches before it changes the first one.
+An error undoes nothing, so a command checks all of its matches before it changes the first one.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from sentrio.node.modules.json.cache import TreeCache, load_tree
 from sentrio.node.modules.json.declaration import DOCUMENT
 from sentrio.node.modules.json.document import Document, LargeDocument, make_document
 from sentrio.node.modules.json.path import Match
+from sentrio.node.modules.json.reversal import Reversal
 from sentrio.node.modules.json.text import TOO_DEEP, deserialize, pack, serialize
 from sentrio.node.modules.json.tree import MAX_DEPTH, Json, measure_depth, measure_memory
 
@@ -50,6 +51,7 @@ class Editor:
         self._large = document if isinstance(document, LargeDocument) else None
         self._is_hot = self._large is not None and self._large.is_hot
         self._is_changed = False
+        self._reversal: Reversal | None = None  # set if changes of a hot tree may be rolled back
         # In bytes. They are known only if the document is hot.
         self._text_growth = self._tree_growth = 0
 
@@ -66,17 +68,23 @@ class Editor:
             self._count_replacement(container[key], value)
         else:
             self._count_children({key: value}, container, 1)
+        if self._reversal is not None:
+            self._reversal.keep_child(container, key)
         container[key] = value
 
     def insert(self, array: list[Json], index: int, values: list[Json]) -> None:
         """Insert values before an index."""
         self._begin()
         self._count_children(values, array, 1)
+        if self._reversal is not None:
+            self._reversal.keep_gap(array, index, len(values))
         array[index:index] = _copy(values)
 
     def remove(self, container: Json, keys: Collection[str | int]) -> None:
         """Remove children by their distinct names or indexes. Even none count as a change."""
         self._begin()
+        if self._reversal is not None:
+            self._reversal.keep_children(container, keys)
         if isinstance(container, dict):
             removed: Json = {name: container.pop(name) for name in keys}
         elif len(keys) <= MAX_SEPARATE_DELETIONS:
@@ -97,6 +105,8 @@ class Editor:
             large.tree = self.tree
             large.size += self._text_growth
             self._ctx.server.state(TreeCache).resize(large, self._tree_growth)
+            if self._reversal is not None:
+                self._reversal.note_result(self.tree, self._tree_growth)
         else:
             large.text = pack(self.tree)
             large.size = len(large.text)
@@ -104,6 +114,10 @@ class Editor:
     def _begin(self) -> None:
         if self._large is not None and not self._is_changed:
             self._ctx.edit(self._key, DOCUMENT, event=self._event)
+            if self._ctx.may_roll_back:
+                reversal = Reversal(self._ctx.server.state(TreeCache), self._large)
+                self._ctx.on_rollback(reversal.run)
+                self._reversal = reversal if self._is_hot else None
             if self._is_hot:
                 self._large.text = None
         self._is_changed = True

@@ -212,6 +212,46 @@ elements_set(Quicklist *self, PyObject *const *args, Py_ssize_t nargs)
     Py_RETURN_TRUE;
 }
 
+/* Add an element so that it gets this index. On failure, return 0 with an exception set. */
+static int
+elements_insert_at(Quicklist *self, Py_ssize_t index, PyObject *element)
+{
+    Item item = item_from_bytes(element);
+    if (index == 0 || index == self->count)
+        return quicklist_push(self, &item, index == 0);
+    QuicklistPosition position = quicklist_find(self, index);
+    return quicklist_insert(self, position.node, position.offset, &item);
+}
+
+static PyObject *
+elements_splice(Quicklist *self, PyObject *const *args, Py_ssize_t nargs)
+{
+    Py_ssize_t start, stop;
+    if (!py_check_nargs(nargs, 3) || !elements_read_range(self, args, &start, &stop))
+        return NULL;
+    PyObject *values = args[2];
+    if (!PyList_Check(values))
+        return PyErr_Format(PyExc_TypeError, "expected a list of elements");
+    Py_ssize_t total = PyList_GET_SIZE(values);
+    for (Py_ssize_t at = 0; at < total; at++)
+        if (!py_check_bytes("an element", PyList_GET_ITEM(values, at)))
+            return NULL;
+    if (start < stop && (start == 0 || stop == self->count))
+        quicklist_drop(self, stop - start, start == 0, 1);
+    else
+        for (; stop > start; stop--) {
+            QuicklistPosition position = quicklist_find(self, start);
+            quicklist_delete(self, position.node, position.offset);
+        }
+    /* At the head, the last value goes first, so that each one is pushed. */
+    for (Py_ssize_t at = 0; at < total; at++) {
+        PyObject *element = PyList_GET_ITEM(values, start ? at : total - 1 - at);
+        if (!elements_insert_at(self, start ? start + at : 0, element))
+            return NULL;
+    }
+    Py_RETURN_NONE;
+}
+
 /* Return a list of the next `count` elements. On failure, return NULL with an exception set. */
 static PyObject *
 elements_to_list(QuicklistIterator iterator, Py_ssize_t count)
@@ -458,6 +498,7 @@ static PyMethodDef elements_methods[] = {
     PY_METHOD("node_values", elements_node_values, METH_O),
     PY_METHOD("encode", elements_encode, METH_FASTCALL),
     PY_METHOD("trim", elements_trim, METH_FASTCALL),
+    PY_METHOD("splice", elements_splice, METH_FASTCALL),
     PY_METHOD("insert", elements_insert, METH_FASTCALL),
     PY_METHOD("remove", elements_remove, METH_FASTCALL),
     PY_METHOD("find", elements_find, METH_VARARGS),

@@ -18,6 +18,7 @@ FIELDS_PER_STEP: Final = 64
 
 def delete_expired(db: Database, key: bytes, value: Hash, fields: list[bytes]) -> None:
     """Delete expired fields of the hash at ``key``, and the key if no field is left."""
+    db.keep(key)  # a read may get here, too
     db.keyspace.statistics.expired_fields += len(fields)
     for field in fields:
         value.delete(field)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import chain
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from mypy_extensions import mypyc_attr
 
@@ -14,6 +14,7 @@ from sentrio.node.structures.fields import ALL_BUCKETS, EMPTY_BYTES, make_fields
 from sentrio.node.structures.sampling import random_name, random_names, sample_names
 from sentrio.node.structures.table import scan_buckets
 from sentrio.node.types.hash.field_deadlines import NO_DEADLINE, FieldDeadlines
+from sentrio.node.types.hash.undo import HashJournal
 
 if TYPE_CHECKING:
     from sentrio.node.native.containers import Fields
@@ -49,6 +50,7 @@ class Hash(Packable):
     def __init__(self, limits: Limits) -> None:
         self.limits = limits
         self.accounted = 0
+        self.journal = None
         self.memory = BASE_BYTES
         self.compact = True
         self.fields: Fields = make_fields()
@@ -106,6 +108,8 @@ class Hash(Packable):
 
     def set(self, field: bytes, value: bytes, keep_deadline: bool = False) -> bool:
         """Set a field and return whether it is new. Remove its deadline unless `keep_deadline`."""
+        if self.journal is not None:
+            self._keep(field)
         fields = self.fields
         old = fields.put(field, value, keep_deadline)
         if self.compact:
@@ -128,6 +132,8 @@ class Hash(Packable):
 
     def delete(self, field: bytes) -> bool:
         """Delete a field and return whether it existed."""
+        if self.journal is not None:
+            self._keep(field)
         fields = self.fields
         old = fields.delete(field)
         if old < 0:
@@ -137,6 +143,13 @@ class Hash(Packable):
         self.measure()
         return True
 
+    def make_journal(self) -> HashJournal | None:
+        # A single bucket keeps the order of insertion, which only a copy can restore.
+        return None if self.fields.size == 1 else HashJournal(self)
+
+    def _keep(self, field: bytes) -> None:
+        cast("HashJournal", self.journal).keep(self, field)
+
     # Deadlines.
 
     def deadline(self, field: bytes) -> int | None:
@@ -145,6 +158,8 @@ class Hash(Packable):
 
     def set_deadline(self, field: bytes, time: int) -> None:
         """Set the deadline of an existing field to `time`, in Unix milliseconds."""
+        if self.journal is not None:
+            self._keep(field)
         time = max(1, time)  # 0 would mean that it does not expire
         old = self.fields.set_deadline(field, time)
         if old == time:
@@ -162,6 +177,8 @@ class Hash(Packable):
         """Remove a field's TTL and return whether it had one."""
         if self.deadlines is None or field not in self.fields:
             return False
+        if self.journal is not None:
+            self._keep(field)
         old = self.fields.set_deadline(field, 0)
         if not old:
             return False

@@ -179,6 +179,15 @@ class PlainElements:
         self.compact = self.compact or not self._elements
         self._convert_after_shrink(fill)
 
+    def splice(self, start: int, stop: int, values: list[bytes], /) -> None:
+        """Replace the elements from ``start`` to ``stop`` (exclusive), and leave ``compact``."""
+        for _ in range(start, stop):
+            self._account(self._elements[start], -1)
+            del self._elements[start]
+        for index, value in enumerate(values, start):
+            self._elements.insert(index, value)
+            self._added(value)
+
     def _replace(self, elements: list[bytes]) -> None:
         """Replace all elements."""
         self.listpack_size = EMPTY_LISTPACK_BYTES

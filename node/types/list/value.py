@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from itertools import chain
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from mypy_extensions import mypyc_attr
 
 from sentrio.node.structures.collection import Limits, Packable
 from sentrio.node.types.list.elements import EMPTY_BYTES, make_elements
+from sentrio.node.types.list.undo import ListJournal
 
 if TYPE_CHECKING:
     from sentrio.node.native.containers import Elements
@@ -37,6 +38,7 @@ class List(Packable):
     def __init__(self, limits: Limits) -> None:
         self.limits = limits
         self.accounted = 0
+        self.journal = None
         self.memory = BASE_BYTES
         self.elements: Elements = make_elements()
 
@@ -78,32 +80,44 @@ class List(Packable):
     # Pushing and popping.
 
     def push_left(self, value: bytes) -> None:
+        if self.journal is not None:
+            self._keep(0, 1, [])
         allocated = self.elements.push_left(value, self.limits.list_max_listpack_size)
         if allocated is not None:
             self.memory = BASE_BYTES + allocated
 
     def push_right(self, value: bytes) -> None:
+        if self.journal is not None:
+            self._keep(len(self.elements), 1, [])
         allocated = self.elements.push_right(value, self.limits.list_max_listpack_size)
         if allocated is not None:
             self.memory = BASE_BYTES + allocated
 
     def extend_left(self, values: Sequence[bytes]) -> None:
         """Push several values one after the other; the last one becomes the first element."""
+        if self.journal is not None:
+            self._keep(0, len(values), [])
         self.elements.extend(values, True, self.limits.list_max_listpack_size)
         self.measure()
 
     def extend_right(self, values: Sequence[bytes]) -> None:
         """Push several values one after the other."""
+        if self.journal is not None:
+            self._keep(len(self.elements), len(values), [])
         self.elements.extend(values, False, self.limits.list_max_listpack_size)
         self.measure()
 
     def pop_left(self) -> bytes:
         """Remove and return the first element. Raises IndexError if the list is empty."""
+        if self.journal is not None:
+            self._keep_removed(0, 1)
         found = self.elements.pop_left(self.limits.list_max_listpack_size)
         return found if isinstance(found, bytes) else self._popped(found)
 
     def pop_right(self) -> bytes:
         """Remove and return the last element. Raises IndexError if the list is empty."""
+        if self.journal is not None:
+            self._keep_removed(len(self.elements) - 1, len(self.elements))
         found = self.elements.pop_right(self.limits.list_max_listpack_size)
         return found if isinstance(found, bytes) else self._popped(found)
 
@@ -125,6 +139,8 @@ class List(Packable):
 
     def set(self, index: int, value: bytes) -> bool:
         """Replace an element and return whether the index is in range."""
+        if self.journal is not None and (old := self.elements.get(index)) is not None:
+            self._keep(index % len(self.elements), 1, [old])
         found = self.elements.set(index, value, self.limits.list_max_listpack_size)
         if found:
             self.measure()
@@ -142,6 +158,9 @@ class List(Packable):
         """Remove all elements but those from `start` up to, but not including, `stop`."""
         if start >= stop:
             start = stop = 0
+        if self.journal is not None:
+            self._keep_removed(stop, len(self.elements))
+            self._keep_removed(0, start)
         self.elements.trim(start, stop, self.limits.list_max_listpack_size)
         self.measure()
 
@@ -169,6 +188,9 @@ class List(Packable):
 
         Returns False if the pivot is not found. The encoding may have changed even then.
         """
+        if self.journal is not None:
+            for index in self.find(pivot):
+                self._keep(index if before else index + 1, 1, [])
         fill = self.limits.list_max_listpack_size
         found = self.elements.insert(pivot, value, before, fill)
         if found:
@@ -181,6 +203,11 @@ class List(Packable):
         A positive `count` limits this to the first `count` matches, a negative one to the last
         -count; 0 removes all.
         """
+        if self.journal is not None:
+            limit = min(abs(count), len(self.elements))
+            # From right to left, so that no removal shifts the index of the next one.
+            for index in sorted(self.find(value, -1 if count < 0 else 1, limit), reverse=True):
+                self._keep(index, 0, [value])
         removed = self.elements.remove(value, count, self.limits.list_max_listpack_size)
         if removed:
             self.measure()
@@ -194,6 +221,18 @@ class List(Packable):
         limit.
         """
         return self.elements.find(value, rank, count, maxlen)
+
+    # The journal.
+
+    def make_journal(self) -> ListJournal:
+        return ListJournal(self.elements.compact)
+
+    def _keep(self, index: int, added: int, removed: list[bytes]) -> None:
+        cast("ListJournal", self.journal).keep(index, added, removed)
+
+    def _keep_removed(self, start: int, stop: int) -> None:
+        if start < stop:
+            self._keep(start, 0, self.elements.range(start, stop))
 
     # Whole-value operations.
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import chain
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from mypy_extensions import mypyc_attr
 
@@ -15,6 +15,7 @@ from sentrio.node.structures.fields import ALL_BUCKETS
 from sentrio.node.structures.sampling import random_name, random_names, sample_names
 from sentrio.node.structures.table import scan_buckets
 from sentrio.node.types.set.members import EMPTY_BYTES, HASHTABLE, INTSET, LISTPACK, make_members
+from sentrio.node.types.set.undo import SetJournal
 
 if TYPE_CHECKING:
     from sentrio.node.native.containers import Members
@@ -54,6 +55,7 @@ class Set(Packable):
         """
         self.limits = limits
         self.accounted = 0
+        self.journal = None
         self.memory = BASE_BYTES
         self.elements: Members = make_members()
         if expected > limits.set_max_listpack_entries:
@@ -101,6 +103,8 @@ class Set(Packable):
         form = elements.add(member)
         if form < 0:
             return False
+        if self.journal is not None:
+            self._keep(member, False)
         if form != HASHTABLE:
             self._convert_after_add(member, form)
         self.memory = BASE_BYTES + elements.allocated
@@ -131,7 +135,7 @@ class Set(Packable):
         """Add all members and return how many are new."""
         elements = self.elements
         before = len(elements)
-        if before and elements.encoding != HASHTABLE:
+        if (before and elements.encoding != HASHTABLE) or self.journal is not None:
             for member in members:
                 self.add(member)
         else:
@@ -167,8 +171,17 @@ class Set(Packable):
         elements = self.elements
         if not elements.remove(member):
             return False
+        if self.journal is not None:
+            self._keep(member, True)
         self.memory = BASE_BYTES + elements.allocated
         return True
+
+    def make_journal(self) -> SetJournal | None:
+        # A single bucket keeps the order of insertion, which only a copy can restore.
+        return None if self.elements.size == 1 else SetJournal(self.form)
+
+    def _keep(self, member: bytes, existed: bool) -> None:
+        cast("SetJournal", self.journal).keep(member, existed)
 
     def members(self) -> list[bytes]:
         """Return all members, in ascending order for an intset."""
@@ -199,6 +212,8 @@ class Set(Packable):
         while True:
             member = elements.pop(rng.random())
             if member is not None:
+                if self.journal is not None:
+                    self._keep(member, True)
                 self.memory = BASE_BYTES + elements.allocated
                 return member
 

@@ -251,7 +251,7 @@ class _AddTrimOptions:
         """Trim a stream and return how many entries were deleted."""
         if self.policy in (b"", KEEP_REFERENCES):
             return value.trim(self.max_length, self.min_id, self.exact, self.limit)
-        self._references = ReferencePolicy(value.groups, self.policy)
+        self._references = ReferencePolicy(value.edit_groups(), self.policy)
         return value.trim_with_policy(self.max_length, self.min_id, self.limit, self._references)
 
     def propagate_acks_and_rewrite(self, ctx: Session, name: bytes, value: Stream) -> list[bytes]:

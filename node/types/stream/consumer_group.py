@@ -10,7 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from heapq import heapify, heappop, heappush
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import mypyc_attr
 
@@ -18,6 +18,9 @@ from sentrio.node.protocol.number import MAX_INTEGER
 from sentrio.node.structures.collection import ALIGNMENT_MASK, OBJECT_BYTES
 from sentrio.node.system.heap import read_items
 from sentrio.node.types.stream.entry_id import MAX_ID
+
+if TYPE_CHECKING:
+    from sentrio.node.types.stream.group_undo import GroupJournal
 
 MAX_CHUNK_ENTRIES: Final = 256
 """The maximum number of entries in one chunk of a `PendingList`."""
@@ -77,6 +80,12 @@ class PendingEntry:
         self.delivery_time = time
         self.delivery_count = count
         self.delivery_order = delivery_order
+
+    def copy(self) -> PendingEntry:
+        """Return an independent copy."""
+        return PendingEntry(
+            self.id, self.owner, self.delivery_time, self.delivery_count, self.delivery_order
+        )
 
     def count_delivery(self) -> None:
         """Increment the delivery count, saturating at the maximum that XNACK FATAL sets."""
@@ -279,7 +288,10 @@ class ClaimQueue:
 
     def pop(self) -> None:
         """Remove the entry that `peek` just returned from the queue. It stays pending."""
-        heappop(self._heap)
+        heap = self._heap
+        priority = heappop(heap)
+        while heap and heap[0] == priority:  # a rollback may add an entry that is still queued
+            heappop(heap)
 
     def drain(self, budget: int) -> int:
         """Free up to `budget` heap items, and return how many were freed."""
@@ -314,6 +326,7 @@ class ConsumerGroup:
     consumers     the consumers by name
     nacked_count  the number of pending entries without an owner
     claim_queue   None until the first XREADGROUP with CLAIM
+    journal       set while an undo log records the changes (`Stream.edit_group`)
 
     Callers that add or remove pending entries must also call `Stream.account_pending`.
 
@@ -326,7 +339,8 @@ class ConsumerGroup:
     """
 
     __slots__ = (
-        "_delivery_order",
+        "delivery_order",
+        "journal",
         "consumers",
         "nacked_count",
         "last_id",
@@ -342,20 +356,42 @@ class ConsumerGroup:
         self.consumers: dict[bytes, Consumer] = {}
         self.nacked_count = 0
         self.claim_queue: ClaimQueue | None = None
-        self._delivery_order = 0  # incremented with every delivery
+        self.delivery_order = 0  # incremented with every delivery
+        self.journal: GroupJournal | None = None
 
     def deliver(self, identifier: int, consumer: Consumer, time: int, count: int) -> PendingEntry:
         """Create a pending entry owned by a consumer. The ID must not be pending yet."""
-        self._delivery_order += 1
-        pel_entry = PendingEntry(identifier, consumer.name, time, count, self._delivery_order)
+        self._keep(identifier)
+        self.delivery_order += 1
+        pel_entry = PendingEntry(identifier, consumer.name, time, count, self.delivery_order)
         self.pending.add(pel_entry)
         consumer.pending.add(pel_entry)
         if self.claim_queue is not None:
             self.claim_queue.add(pel_entry)
         return pel_entry
 
+    def add_pending(self, pel_entry: PendingEntry) -> None:
+        """Add a pending entry as it is. Its ID must not be pending, and its owner must exist."""
+        self.pending.add(pel_entry)
+        if pel_entry.owner is None:
+            self.nacked_count += 1
+        else:
+            self.consumers[pel_entry.owner].pending.add(pel_entry)
+        if self.claim_queue is not None:
+            self.claim_queue.add(pel_entry)
+
+    def _keep(self, identifier: int) -> None:
+        if self.journal is not None:
+            self.journal.keep_entry(identifier)
+
+    def keep_consumer(self, name: bytes) -> None:
+        """Let the journal, if any, record a consumer that is about to change."""
+        if self.journal is not None:
+            self.journal.keep_consumer(name)
+
     def acknowledge(self, identifier: int) -> bool:
         """Remove an entry from the pending lists. Return whether it was pending."""
+        self._keep(identifier)
         pel_entry = self.pending.remove(identifier)
         if pel_entry is None:
             return False
@@ -367,6 +403,7 @@ class ConsumerGroup:
 
     def reassign(self, pel_entry: PendingEntry, consumer: Consumer, time: int) -> None:
         """Deliver a pending entry to a consumer, which becomes its owner."""
+        self._keep(pel_entry.id)
         if pel_entry.owner != consumer.name:
             if pel_entry.owner is None:
                 self.nacked_count -= 1
@@ -378,9 +415,10 @@ class ConsumerGroup:
 
     def redeliver(self, pel_entry: PendingEntry, time: int) -> None:
         """Deliver a pending entry to its owner again."""
+        self._keep(pel_entry.id)
         pel_entry.delivery_time = time
-        self._delivery_order += 1
-        pel_entry.delivery_order = self._delivery_order
+        self.delivery_order += 1
+        pel_entry.delivery_order = self.delivery_order
         if self.claim_queue is not None:
             self.claim_queue.add(pel_entry)
 
@@ -389,6 +427,7 @@ class ConsumerGroup:
 
         If the entry is not pending, it is added with `count` as its delivery count.
         """
+        self._keep(identifier)
         pel_entry = self.pending.get(identifier)
         if pel_entry is None:
             pel_entry = PendingEntry(identifier, None, 0, count)
@@ -414,6 +453,11 @@ class ConsumerGroup:
         if self.claim_queue is None:
             self.claim_queue = ClaimQueue(self.pending)
         return self.claim_queue
+
+    def dequeue(self, pel_entry: PendingEntry) -> None:
+        """Remove the entry that `ClaimQueue.peek` just returned from the claim queue."""
+        self._keep(pel_entry.id)
+        self.ensure_claim_queue().pop()
 
     def defragment(self, cursor: int) -> int:
         """Reallocate a chunk of pending entries. Return the next cursor, which is 0 at the end.
@@ -447,18 +491,8 @@ class ConsumerGroup:
             consumer_copy.active_time = consumer.active_time
             other.consumers[name] = consumer_copy
         for pel_entry in self.pending:
-            clone = PendingEntry(
-                pel_entry.id,
-                pel_entry.owner,
-                pel_entry.delivery_time,
-                pel_entry.delivery_count,
-                pel_entry.delivery_order,
-            )
-            other.pending.add(clone)
-            if pel_entry.owner is not None:
-                other.consumers[pel_entry.owner].pending.add(clone)
-        other.nacked_count = self.nacked_count
-        other._delivery_order = self._delivery_order
+            other.add_pending(pel_entry.copy())
+        other.delivery_order = self.delivery_order
         return other
 
     @property

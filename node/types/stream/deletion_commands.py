@@ -67,7 +67,7 @@ class _Deletion:
         self._ctx = ctx
         self._name = name
         self._value = value
-        self._references = ReferencePolicy(value.groups, policy)
+        self._references = ReferencePolicy(value.edit_groups(), policy)
         self._deleted: list[bytes] = []
 
     def acknowledge(self, group: bytes, identifier: int) -> bool:

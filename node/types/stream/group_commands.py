@@ -60,7 +60,7 @@ def find_group(ctx: Session, name: bytes, group: bytes) -> tuple[Stream, Consume
 def check_group(value: Value | None, name: bytes, group: bytes) -> tuple[Stream, ConsumerGroup]:
     """Like :func:`find_group`, for a value that has already been looked up (None if missing)."""
     if isinstance(value, Stream):
-        found = value.groups.get(group)
+        found = value.edit_group(group)
         if found is not None:
             return value, found
     elif value is not None:
@@ -85,7 +85,7 @@ def _find_stream(ctx: Session, argv: list[bytes]) -> Stream:
 
 
 def _find_group(argv: list[bytes], value: Stream) -> ConsumerGroup:
-    group = value.groups.get(argv[3])
+    group = value.edit_group(argv[3])
     if group is None:
         raise ReplyError(
             b"NOGROUP No such consumer group '%b' for key name '%b'"
@@ -298,7 +298,7 @@ def xgroup_help(ctx: Session, argv: list[bytes]) -> Reply:
 )
 def xack(ctx: Session, argv: list[bytes]) -> Reply:
     value = find_typed(ctx.db, argv[1], Stream)
-    group = None if value is None else value.groups.get(argv[2])
+    group = None if value is None else value.edit_group(argv[2])
     if value is None or group is None:
         return 0
     acknowledged = 0

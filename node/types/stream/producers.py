@@ -124,10 +124,15 @@ class Producers:
 
     def copy(self) -> Producers:
         """Return an independent copy."""
+        other = self.copy_without_iids()
+        other.iids = {producer: iids.copy() for producer, iids in self.iids.items()}
+        return other
+
+    def copy_without_iids(self) -> Producers:
+        """Return a copy of the limits and counters, including `memory`. The caller sets `iids`."""
         other = Producers(self.duration, self.max_size)
         other.added = self.added
         other.duplicates = self.duplicates
-        other.iids = {producer: iids.copy() for producer, iids in self.iids.items()}
         other.memory = self.memory
         return other
 

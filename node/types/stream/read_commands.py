@@ -325,7 +325,8 @@ def xreadgroup(ctx: Session, argv: list[bytes]) -> Reply:
     starts: list[int] = []
     for name in options.keys:
         value = find_typed(db, name, Stream)
-        if value is None or options.group not in value.groups:
+        db.keep(name)  # as in Redis, the declaration says that the keys are only read
+        if value is None or value.edit_group(options.group) is None:
             raise ReplyError(
                 b"NOGROUP No such key '%b' or consumer group '%b' in XREADGROUP with GROUP option"
                 % (cut_at_nul(name), cut_at_nul(options.group))
@@ -398,6 +399,7 @@ def touch_consumer(
     ctx: Session, name: bytes, value: Stream, group: ConsumerGroup, consumer_name: bytes
 ) -> Consumer:
     """Return a group's consumer, creating it if necessary, and update its seen time."""
+    group.keep_consumer(consumer_name)
     consumer = group.consumers.get(consumer_name)
     if consumer is None:
         consumer = value.create_consumer(group, consumer_name, ctx.now)
@@ -547,7 +549,7 @@ def _claim(
         pel_entry = queue.peek()
         if pel_entry is None or now - pel_entry.delivery_time < options.min_idle:
             break
-        queue.pop()
+        group.dequeue(pel_entry)
         entry = value.get(pel_entry.id)
         if entry is not None:
             _write_delivery(
@@ -578,10 +580,11 @@ def _schedule_claim_retry(ctx: Session, options: _ReadOptions, streams: list[Str
     """Schedule the blocked command to run again when the first pending entry becomes claimable."""
     earliest = NEVER
     for value in streams:
-        queue = value.groups[options.group].ensure_claim_queue()
+        group = value.groups[options.group]
+        queue = group.ensure_claim_queue()
         pel_entry = queue.peek()
         while pel_entry is not None and pel_entry.id not in value:
-            queue.pop()
+            group.dequeue(pel_entry)
             pel_entry = queue.peek()
         queue.awaited_time = NEVER if pel_entry is None else pel_entry.delivery_time
         earliest = min(earliest, queue.awaited_time)

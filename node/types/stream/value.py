@@ -6,7 +6,7 @@ deletes the same entries as in Redis, and blocks are written to RDB files unchan
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, cast
 
 from mypy_extensions import i64, mypyc_attr
 
@@ -24,6 +24,7 @@ from sentrio.node.types.stream.entry_block import EntryBlock, StreamEntry, creat
 from sentrio.node.types.stream.entry_id import MAX_ID, MAX_UINT64
 from sentrio.node.types.stream.producers import Producers
 from sentrio.node.types.stream.references import ReferencePolicy
+from sentrio.node.types.stream.undo import StreamJournal
 
 BASE_BYTES: Final = 112 + 2 * 56 + 64 + 3 * 48
 """The memory of an empty stream: the object, two lists, a dict and three IDs."""
@@ -46,7 +47,7 @@ class Stream(Collection):
     last_id         the highest ID ever used, or as set by XSETID
     max_deleted_id  the highest ID deleted other than by trimming; 0 if there is none
     entries_added   the number of entries ever added
-    groups          the consumer groups by name
+    groups          the consumer groups by name; see `edit_group`
     blocks          the entries; read-only for callers
     producers       the IIDs and IDMP limits; None until first needed, and until then the
                     configured limits apply
@@ -78,6 +79,7 @@ class Stream(Collection):
     def __init__(self, limits: Limits) -> None:
         self.limits = limits
         self.accounted = 0
+        self.journal = None
         self.memory = BASE_BYTES
         self.length = 0
         self.first_id = 0
@@ -127,11 +129,14 @@ class Stream(Collection):
                 max_entries == 0 or block.live + block.dead < max_entries
             )
             if fits:
+                self._keep_block(len(blocks) - 1)
                 old_memory = block.memory
                 block.append(time, sequence, words)
                 self.memory += block.memory - old_memory
         if not fits:
             new_block = create_block(time, sequence, words)
+            if self.journal is not None:
+                self._get_journal().note_added(len(blocks), new_block)
             blocks.append(new_block)
             self.memory += new_block.memory
         self.last_id = identifier
@@ -218,6 +223,7 @@ class Stream(Collection):
         if block.live == 1:
             self._drop(at, at + 1)
         else:
+            self._keep_block(at)
             block.delete(place)
             self.length -= 1
         self.max_deleted_id = max(self.max_deleted_id, identifier)
@@ -228,6 +234,8 @@ class Stream(Collection):
     def _drop(self, start: int, stop: int) -> None:
         """Remove whole blocks."""
         blocks = self.blocks
+        if self.journal is not None:
+            self._get_journal().keep_dropped(start, blocks[start:stop])
         for at in range(start, stop):
             self.memory -= blocks[at].memory
             self.length -= blocks[at].live
@@ -254,6 +262,7 @@ class Stream(Collection):
                 break
             if left - block.live < max_length or block.last_id >= min_id:
                 if exact:
+                    self._keep_block(count)
                     size = block.delete_first(left - max_length, min_id)
                     deleted += size
                     self.length -= size
@@ -295,6 +304,7 @@ class Stream(Collection):
                 self._drop(at, at + 1)
                 continue
             if released:
+                self._keep_block(at)
                 block.delete_all(released)
                 self.length -= len(released)
             if not whole:
@@ -314,6 +324,7 @@ class Stream(Collection):
         while blocks and blocks[-1].last_id > identifier:
             block = blocks[-1]
             if block.live:
+                self._keep_block(len(blocks) - 1)
                 old_memory = block.memory
                 block.truncate_after(identifier)
                 self.memory += block.memory - old_memory
@@ -339,14 +350,16 @@ class Stream(Collection):
     def record_iid(self, producer: bytes, iid: bytes, identifier: int, now: int) -> None:
         """Record the IID under which a producer has added an entry."""
         producers = self.ensure_producers()
+        if self.journal is not None:
+            self._get_journal().keep_producer(producers, producer)
         old_memory = producers.memory
         producers.record_iid(producer, iid, identifier, now)
         self.memory += producers.memory - old_memory
 
     def expire_iids(self, now: int) -> None:
-        """Free one batch of expired IIDs."""
+        """Free one batch of expired IIDs, unless a transaction is changing the stream."""
         producers = self.producers
-        if producers is not None and producers.iids:
+        if producers is not None and producers.iids and self.journal is None:
             old_memory = producers.memory
             producers.expire(now)
             self.memory += producers.memory - old_memory
@@ -357,6 +370,9 @@ class Stream(Collection):
         if duration == producers.duration and max_size == producers.max_size:
             return False
         producers = self.ensure_producers()
+        if self.journal is not None:
+            for producer in producers.iids:
+                self._get_journal().keep_producer(producers, producer)
         producers.duration = duration
         producers.max_size = max_size
         self._drain_producers(producers, UNLIMITED)
@@ -369,9 +385,23 @@ class Stream(Collection):
 
     # Consumer groups.
 
+    def edit_group(self, name: bytes) -> ConsumerGroup | None:
+        """Return a group that the caller may change, or None. Readers can use `groups` instead."""
+        group = self.groups.get(name)
+        if self.journal is not None:
+            self._get_journal().keep_group(name, group)
+        return group
+
+    def edit_groups(self) -> dict[bytes, ConsumerGroup]:
+        """Return all groups by name, for a caller that may change any of them."""
+        if self.journal is not None:
+            for name in self.groups:
+                self.edit_group(name)
+        return self.groups
+
     def create_group(self, name: bytes, last_id: int, entries_read: int) -> bool:
         """Create a group. Return False if there is one with this name."""
-        if name in self.groups:
+        if self.edit_group(name) is not None:
             return False
         group = ConsumerGroup(last_id, entries_read)
         self.groups[name] = group
@@ -380,9 +410,10 @@ class Stream(Collection):
 
     def delete_group(self, name: bytes) -> bool:
         """Delete a group and return whether it existed."""
-        group = self.groups.pop(name, None)
+        group = self.edit_group(name)
         if group is None:
             return False
+        del self.groups[name]
         self.memory -= group.memory + measure_name(name)
         return True
 
@@ -398,10 +429,13 @@ class Stream(Collection):
 
         Return UNKNOWN if it does not exist.
         """
+        group.keep_consumer(name)
         consumer = group.consumers.pop(name, None)
         if consumer is None:
             return UNKNOWN
         for pel_entry in consumer.pending:
+            if group.journal is not None:
+                group.journal.keep_entry(pel_entry.id)
             group.pending.remove(pel_entry.id)
         count = len(consumer.pending)
         self.memory -= CONSUMER_BYTES + measure_name(name) + count * PENDING_BYTES
@@ -446,6 +480,18 @@ class Stream(Collection):
             if identifier == self.first_id:
                 return self.entries_added - self.length + 1
         return UNKNOWN
+
+    # The journal.
+
+    def make_journal(self) -> StreamJournal:
+        return StreamJournal(self)
+
+    def _get_journal(self) -> StreamJournal:
+        return cast("StreamJournal", self.journal)
+
+    def _keep_block(self, index: int) -> None:
+        if self.journal is not None:
+            self._get_journal().keep_block(index, self.blocks[index])
 
     # Whole-value operations.
 

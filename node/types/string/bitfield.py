@@ -239,6 +239,7 @@ def _execute(ctx: Session, argv: list[bytes], read_only: bool) -> Reply:
             continue
         replies.append(number if field.is_increment else old)
         if number != old:
+            db.keep_bytes(target, field.offset >> 3, (field.offset + field.bits + 7) >> 3)
             field.write(target, number)
         changes += grown or number != old
     if grown and not changes:

@@ -75,6 +75,7 @@ def setbit(ctx: Session, argv: list[bytes]) -> Reply:
     target = make_mutable(ctx, name, value, at + 1)
     old = 1 if target[at] & mask else 0
     if old != bit:
+        db.keep_bytes(target, at, at + 1)
         target[at] ^= mask
     if grown or old != bit:
         db.changed(name, None, EVENT_STRING, b"setbit")

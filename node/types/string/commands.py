@@ -615,6 +615,7 @@ def append(ctx: Session, argv: list[bytes]) -> Reply:
     elif type(value) is bytearray:
         length = len(value) + len(suffix)
         check_length(ctx, length)
+        db.keep_bytes(value, length, length)
         before = object_memory(value)
         value += suffix
         db.grow(object_memory(value) - before)
@@ -674,6 +675,7 @@ def setrange(ctx: Session, argv: list[bytes]) -> Reply:
         length = end
     else:
         target = make_mutable(ctx, name, value, end)
+        db.keep_bytes(target, offset, end)
         target[offset:end] = part
         length = len(target)
     db.changed(name, None, EVENT_STRING, b"setrange")
@@ -684,6 +686,7 @@ def make_mutable(ctx: Session, name: bytes, value: bytes | bytearray, length: in
     """Return the string at ``name`` as a stored bytearray, zero-padded to at least ``length``."""
     if type(value) is bytearray:
         if len(value) < length:
+            ctx.db.keep_bytes(value, length, length)
             before = object_memory(value)
             pad_with_zeros(value, length)
             ctx.db.grow(object_memory(value) - before)

@@ -47,6 +47,8 @@ def _merge(registers: bytearray, value: bytes | bytearray) -> None:
 
 
 def _edit(ctx: Session, value: bytes | bytearray | None) -> HllEditor:
+    if type(value) is bytearray:
+        ctx.db.keep_bytes(value, 0, len(value))
     limit = ctx.db.keyspace.limits.hll_sparse_max_bytes
     return HllEditor(EMPTY if value is None else value, limit)
 
@@ -94,6 +96,7 @@ def pfadd(ctx: Session, argv: list[bytes]) -> Reply:
 def _add_to_dense(db: Database, argv: list[bytes], value: bytes | bytearray) -> int:
     if type(value) is bytearray:
         target = value
+        db.keep_bytes(target, 0, len(target))
     else:
         target = bytearray(value)  # from now on, it is changed in place
         db.replace(argv[1], target)

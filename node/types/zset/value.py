@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from mypy_extensions import i64, mypyc_attr
 
@@ -19,6 +19,7 @@ from sentrio.node.types.zset.large_scores import LargeScores
 from sentrio.node.types.zset.lex_range import LexBound, LexRange
 from sentrio.node.types.zset.ranking import FULL, UPDATED, Entry, iterate_entries
 from sentrio.node.types.zset.small_scores import EMPTY_BYTES, make_scores
+from sentrio.node.types.zset.undo import SortedSetJournal
 
 if TYPE_CHECKING:
     from sentrio.node.native.containers import Scores
@@ -65,6 +66,7 @@ class SortedSet(Packable):
         """
         self.limits = limits
         self.accounted = 0
+        self.journal = None
         self.memory = BASE_BYTES
         self.compact = (
             expected <= limits.zset_max_listpack_entries
@@ -104,6 +106,8 @@ class SortedSet(Packable):
         """Set a member's score. Return ADDED, UPDATED, or UNCHANGED if it has this score."""
         assert score == score, "NaN is no score"
         scores = self.scores
+        if self.journal is not None:
+            self._keep(member, scores.get(member))
         if self.compact:
             limits = self.limits
             if (
@@ -129,6 +133,8 @@ class SortedSet(Packable):
         score = scores.get(member)
         if score is None:
             return False
+        if self.journal is not None:
+            self._keep(member, score)
         scores.take(score, member)
         self.memory = BASE_BYTES + scores.allocated
         return True
@@ -155,6 +161,8 @@ class SortedSet(Packable):
             self.delete(start, stop)
             return entries
         entries = scores.cut(start, stop)
+        if self.journal is not None:
+            self._keep_all(entries)
         self.memory = BASE_BYTES + scores.allocated
         return entries
 
@@ -165,6 +173,8 @@ class SortedSet(Packable):
         stop = min(stop, total)
         if start >= stop:
             return 0
+        if self.journal is not None:
+            self._keep_all(scores.entries(start, stop))
         if self._is_rebuild_faster(stop - start):
             left = [*scores.entries(0, start), *scores.entries(stop, total)]
             self.scores = _build_scores({member: score for score, member in left})
@@ -176,6 +186,16 @@ class SortedSet(Packable):
     def _is_rebuild_faster(self, count: int) -> bool:
         """Return whether rebuilding from the survivors is faster than removing `count` members."""
         return isinstance(self.scores, LargeScores) and count * 3 > len(self.scores) * 2
+
+    def make_journal(self) -> SortedSetJournal:
+        return SortedSetJournal(self.compact)
+
+    def _keep(self, member: bytes, score: float | None) -> None:
+        cast("SortedSetJournal", self.journal).keep(member, score)
+
+    def _keep_all(self, entries: list[Entry]) -> None:
+        for score, member in entries:
+            self._keep(member, score)
 
     # Ranks and ranges.
 

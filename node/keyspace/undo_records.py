@@ -1,0 +1,177 @@
+"""What the keyspace records while its changes may have to be rolled back.
+
+Commands change the data in place. While ``Keyspace.undo_log`` is set, the keyspace first records
+the old state (:mod:`.kept_keys`), and holds back the effects that cannot be taken back: keyspace
+events, WATCH failures and the waking of blocked clients. :mod:`sentrio.node.engine.undo` describes
+how a log is used.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from mypy_extensions import mypyc_attr
+
+from sentrio.node.keyspace.kept_keys import KeptKeys
+from sentrio.node.structures.journal import RECORD_BYTES
+
+if TYPE_CHECKING:
+    from sentrio.node.keyspace.database import Database
+    from sentrio.node.keyspace.keyspace import Keyspace
+
+
+class Replacement:
+    """An operation that has replaced all data of a database: a flush or a swap.
+
+    memory   the bytes that the record keeps in use
+    """
+
+    __slots__ = ("memory",)
+
+    def __init__(self) -> None:
+        self.memory = 0
+
+    def commit(self) -> None:
+        """Free what the operation has dropped."""
+
+    def roll_back(self) -> None:
+        """Reverse the operation, and tell the observers. Later changes have been rolled back."""
+        raise NotImplementedError
+
+
+@mypyc_attr(acyclic=True)
+class HeldEvent:
+    """The arguments of a postponed ``Keyspace.emit``."""
+
+    __slots__ = ("db", "key", "event_class", "event")
+
+    def __init__(self, db: Database, key: bytes, event_class: int, event: bytes) -> None:
+        self.db = db
+        self.key = key
+        self.event_class = event_class
+        self.event = event
+
+
+class UndoRecords:
+    """The old state of a keyspace, and the side effects that wait for the commit."""
+
+    __slots__ = ("kept", "_keyspace", "_earlier", "_events", "_on_commit", "_on_roll_back")
+
+    def __init__(self, keyspace: Keyspace) -> None:
+        self.kept = KeptKeys()  # the keys that have changed since the last replacement
+        self._keyspace = keyspace
+        # Each replacement, with the keys that had changed before it.
+        self._earlier: list[tuple[KeptKeys, Replacement]] = []
+        self._events: list[HeldEvent] = []
+        self._on_commit: list[Callable[[], None]] = []
+        self._on_roll_back: list[Callable[[], None]] = []
+
+    # Recording.
+
+    def keep_replacement(self, replacement: Replacement) -> None:
+        """Record a flush or a swap. Key names may refer to other values afterwards."""
+        self._earlier.append((self.kept, replacement))
+        self.kept = KeptKeys()
+
+    def hold_event(self, db: Database, key: bytes, event_class: int, event: bytes) -> None:
+        """Emit a keyspace event at the commit."""
+        self._events.append(HeldEvent(db, key, event_class, event))
+
+    def call_on_commit(self, function: Callable[[], None]) -> None:
+        """Postpone a side effect until the commit. A rollback drops it."""
+        self._on_commit.append(function)
+
+    def call_on_roll_back(self, function: Callable[[], None]) -> None:
+        """Call a function after a rollback has restored the keys. The last one is called first."""
+        self._on_roll_back.append(function)
+
+    @property
+    def size(self) -> int:
+        """The approximate memory that is kept, in bytes. Takes time in proportion to the keys."""
+        size = self.kept.measure() + (len(self._events) + len(self._on_commit)) * RECORD_BYTES
+        for kept, replacement in self._earlier:
+            size += kept.measure() + replacement.memory
+        return size
+
+    # Suspending.
+
+    def resume(self) -> None:
+        """Record the keyspace's changes in this log from now on. No other log may be recording."""
+        assert self._keyspace.undo_log is None or self._keyspace.undo_log is self
+        self._keyspace.undo_log = self
+
+    def suspend(self) -> None:
+        """Stop recording, so that commands on other keys can run. Does nothing if suspended."""
+        if self._keyspace.undo_log is self:
+            self._keyspace.undo_log = None
+
+    # Ending. Both methods leave the log suspended and empty, and neither disturbs another log.
+
+    def commit(self) -> None:
+        """Release the side effects that were held, and free the old data.
+
+        Keys that clients are blocked on are added to ``Keyspace.ready``. The caller must settle
+        those, and must log the changes.
+        """
+        keyspace = self._keyspace
+        self.suspend()
+        other = keyspace.undo_log
+        keyspace.undo_log = None
+        self.kept.close_journals()
+        for kept, _ in self._earlier:
+            kept.close_journals()
+        _release(self.kept)
+        for kept, replacement in self._earlier:
+            _release(kept)
+            replacement.commit()
+        events, functions = self._events, self._on_commit
+        self._clear()
+        for held in events:
+            keyspace.emit(held.db, held.key, held.event_class, held.event)
+        for function in functions:
+            function()
+        keyspace.undo_log = other
+
+    def roll_back(self) -> None:
+        """Restore the data, drop the side effects that were held, and tell the key observers."""
+        keyspace = self._keyspace
+        self.suspend()
+        other = keyspace.undo_log
+        self._restore_keys()
+        while self._earlier:
+            kept, replacement = self._earlier.pop()
+            keyspace.undo_log = self
+            replacement.roll_back()
+            self.kept = kept
+            self._restore_keys()
+        functions = self._on_roll_back
+        self._clear()
+        for function in reversed(functions):
+            function()
+        keyspace.undo_log = other
+
+    def _restore_keys(self) -> None:
+        keyspace = self._keyspace
+        keyspace.undo_log = self  # holds the side effects of the restoration, which are dropped
+        self.kept.restore()
+        keyspace.undo_log = None
+        for observer in keyspace.key_observers:
+            for kept in self.kept.keys:
+                observer.key_changed(kept.db, kept.key)
+
+    def _clear(self) -> None:
+        self.kept.clear()
+        if self._earlier:
+            self._earlier = []
+        if self._events:
+            self._events = []
+        if self._on_commit:
+            self._on_commit = []
+        if self._on_roll_back:
+            self._on_roll_back = []
+
+
+def _release(kept: KeptKeys) -> None:
+    for each in kept.keys:
+        each.release()

@@ -1,0 +1,39 @@
+"""The base class of the records from which changes to one collection can be taken back."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from mypy_extensions import mypyc_attr
+
+if TYPE_CHECKING:
+    from sentrio.node.structures.collection import Collection
+
+RECORD_BYTES: Final = 100
+"""The approximate memory of one record in a journal, besides the strings that it holds."""
+
+
+@mypyc_attr(acyclic=True, allow_interpreted_subclasses=True)
+class Journal:
+    """The old state of those parts of a collection that have changed since the journal began.
+
+    While ``Collection.journal`` is set, each method that changes the collection records the old
+    state first. A journal refers to elements by name, ID or index, because defragmentation may
+    replace the objects that hold them.
+
+    size           the approximate memory of the records, in bytes
+    is_discarded   no key holds the collection any more, so a commit must free it
+    """
+
+    __slots__ = ("size", "is_discarded")
+
+    def __init__(self) -> None:
+        self.size = 0
+        self.is_discarded = False
+
+    def close(self) -> None:
+        """Stop recording. This is called before a rollback, and at a commit."""
+
+    def roll_back(self, value: Collection) -> None:
+        """Restore ``value``, including its encoding and ``memory``. Its ``journal`` is None."""
+        raise NotImplementedError

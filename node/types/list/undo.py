@@ -1,0 +1,53 @@
+"""The journal of a list."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, cast
+
+from mypy_extensions import mypyc_attr
+
+from sentrio.node.structures.collection import OBJECT_BYTES, Collection
+from sentrio.node.structures.journal import RECORD_BYTES, Journal
+
+if TYPE_CHECKING:
+    from sentrio.node.types.list.value import List
+
+
+@mypyc_attr(acyclic=True)
+class Splice:
+    """One change: at ``index``, ``added`` elements have taken the place of ``removed``."""
+
+    __slots__ = ("index", "added", "removed")
+
+    def __init__(self, index: int, added: int, removed: list[bytes]) -> None:
+        self.index = index
+        self.added = added
+        self.removed = removed
+
+
+@mypyc_attr(acyclic=True)
+class ListJournal(Journal):
+    """The changes of a list, in order."""
+
+    __slots__ = ("_compact", "_splices")
+
+    def __init__(self, compact: bool) -> None:
+        self.size = 0
+        self.is_discarded = False
+        self._compact = compact
+        self._splices: list[Splice] = []
+
+    def keep(self, index: int, added: int, removed: list[bytes]) -> None:
+        """Record a change, see :class:`Splice`. ``index`` is not negative."""
+        self._splices.append(Splice(index, added, removed))
+        self.size += RECORD_BYTES
+        for element in removed:
+            self.size += OBJECT_BYTES + len(element)
+
+    def roll_back(self, value: Collection) -> None:
+        target = cast("List", value)
+        while self._splices:
+            splice = self._splices.pop()
+            target.elements.splice(splice.index, splice.index + splice.added, splice.removed)
+        target.compact = self._compact
+        target.measure()

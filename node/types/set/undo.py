@@ -1,0 +1,44 @@
+"""The journal of a large set."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, cast
+
+from mypy_extensions import mypyc_attr
+
+from sentrio.node.structures.collection import Collection
+from sentrio.node.structures.journal import RECORD_BYTES, Journal
+from sentrio.node.types.set.members import HASHTABLE
+
+if TYPE_CHECKING:
+    from sentrio.node.types.set.value import Set
+
+
+@mypyc_attr(acyclic=True)
+class SetJournal(Journal):
+    """The members that were added or removed, each with whether it existed at first."""
+
+    __slots__ = ("_existed", "_form")
+
+    def __init__(self, form: int) -> None:
+        self.size = 0
+        self.is_discarded = False
+        self._form = form
+        self._existed: dict[bytes, bool] = {}
+
+    def keep(self, member: bytes, existed: bool) -> None:
+        """Record a member that was removed (``existed``) or added."""
+        if member not in self._existed:
+            self._existed[member] = existed
+            self.size += RECORD_BYTES + len(member)
+
+    def roll_back(self, value: Collection) -> None:
+        target = cast("Set", value)
+        target.form = HASHTABLE  # the only encoding that suits every intermediate state
+        for member, existed in self._existed.items():
+            if existed:
+                target.add(member)
+            else:
+                target.remove(member)
+        target.form = self._form
+        target.measure()
