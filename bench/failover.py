@@ -106,7 +106,7 @@ def run(servers: Servers, kills: int, timeout_ms: int) -> Iterator[Table]:
     in a cluster at the shard's nodes, and otherwise at the address that a sentinel gives it. An
     outage lasts from the signal to the first acknowledged write on every shard that was hit. A
     cluster that is still down after four timeouts counts as never recovering. In the last setup,
-    Sentrio's router is in front of each cluster, and a plain client sends INCR and never retries.
+    the router is in front of Sentrio's cluster, and a plain client sends INCR and never retries.
     """
     report_progress("a master with sentinels")
     yield _compare("Master with sentinels", *_kill_masters(servers.pair, timeout_ms, kills))
@@ -114,11 +114,11 @@ def run(servers: Servers, kills: int, timeout_ms: int) -> Iterator[Table]:
         report_progress(title.lower())
         yield _compare(title, *_kill_in_clusters(servers.pair, timeout_ms, kills, count))
     report_progress("behind a router")
-    ours, theirs = (_kill_behind_router(each, timeout_ms, kills) for each in servers.pair)
-    waits = 1000 * ours.max_wait_seconds, 1000 * theirs.max_wait_seconds
+    client = _kill_behind_router(servers.ours, timeout_ms, kills)
+    wait_ms = 1000 * client.max_wait_seconds
     rows = [
-        Measurement("longest wait", "ms", *waits, max_value(MAX_ROUTED_WAIT_MS)),
-        Measurement("errors and wrong replies", "", ours.failures, theirs.failures, max_value(0)),
+        Measurement("longest wait", "ms", wait_ms, target=max_value(MAX_ROUTED_WAIT_MS)),
+        Measurement("errors and wrong replies", "", client.failures, target=max_value(0)),
     ]
     yield Table("Plain client behind a router", rows)
 

@@ -28,9 +28,7 @@ from bench.load import (
     Contender,
     Setting,
     Workload,
-    fill_strings,
     measure,
-    must,
     send_load,
 )
 from bench.programs import Servers, find_program
@@ -44,16 +42,12 @@ from bench.results import (
 from bench.rounds import measure_medians, run_rounds
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster, RouterProcess, ServerProcess, free_port, wait_until
-from tests.wire import Client, encode
+from tests.wire import encode
 
 MIN_RATIOS: Final = {FIFTY_CLIENTS: 0.6, PIPELINED: 0.5}  # of the node's own requests/s
 MAX_ADDED_LATENCY_MS: Final = 0.15
 MAX_COST_BESIDE_TWEMPROXY: Final = 1.2
 MIN_TRANSACTION_RATIO: Final = 0.20
-MIN_MGET_RATIO: Final = 0.50
-MGET: Final = Workload("MGET", ["mget", *["key:__rand_int__"] * 10], fill_strings)
-# A router with only these rights cannot coordinate transactions, so it splits reads.
-SPLITTER_RIGHTS: Final = ("on", ">splitter", "+ping", "+info", "+cluster")
 
 
 class Twemproxy(NamedTuple):
@@ -80,9 +74,7 @@ def run(servers: Servers, rounds: int, seconds: float) -> Iterator[Table]:
     First, redis-benchmark alternates between a router and the node behind it, which owns all slots.
     The client, the router and the node compete for the machine's cores. In the other tables, each
     shard has a synchronous replica and append-only files. twemproxy is in front of the same master
-    as the router. A transaction consists of two SETs. MGET reads ten keys from three shards, either
-    atomically or split into independent reads, as a router does that lacks the right to coordinate
-    transactions.
+    as the router. A transaction consists of two SETs.
     """
     yield Table(
         "Routed and direct", _compare_with_node(servers.ours, rounds, seconds), "Routed", "Direct"
@@ -99,8 +91,6 @@ def run(servers: Servers, rounds: int, seconds: float) -> Iterator[Table]:
     with _start_shards(servers.ours, 3) as (cluster, router):
         transactions = _compare_transactions(cluster, router, rounds, seconds)
         yield Table("Transactions", [transactions], "Two shards", "One slot")
-        reads = _compare_reads(cluster, router, rounds, seconds)
-        yield Table("Reads across shards", [reads], "Atomic", "Split")
 
 
 def _compare_with_node(ours: list[str], rounds: int, seconds: float) -> list[Measurement]:
@@ -199,21 +189,3 @@ def _find_tags(cluster: Cluster, shard: int) -> list[bytes]:
     tags = (b"{%d}" % number for number in count())
     owned = (tag for tag in tags if cluster.owner_of(key_slot(tag)) is cluster[shard])
     return list({key_slot(tag): tag for tag in islice(owned, FIFTY_CLIENTS.clients)}.values())
-
-
-def _compare_reads(
-    cluster: Cluster, router: RouterProcess, rounds: int, seconds: float
-) -> Measurement:
-    for node in cluster.nodes:
-        with Client(node) as client:
-            must(client("ACL", "SETUSER", "splitter", *SPLITTER_RIGHTS))
-    login = ("--masteruser", "splitter", "--masterauth", "splitter")
-    with RouterProcess(cluster.nodes, *login) as splitter:
-        requests = Contender(router).calibrate(MGET, FIFTY_CLIENTS, seconds)
-        atomic, split = measure_medians(
-            lambda each: send_load(each, MGET, FIFTY_CLIENTS, requests).rate,
-            [router, splitter],
-            rounds,
-        )
-    name = f"MGET of 10 keys, {FIFTY_CLIENTS.name}"
-    return Measurement(name, "/s", atomic, split, min_ratio(MIN_MGET_RATIO))

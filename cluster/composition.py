@@ -40,13 +40,7 @@ def install_cluster(server: Server, node: NodeComponents) -> list[Component]:
         # Nodes that do not use these modules do without the memory that they take.
         from sentrio.cluster.mode.composition import install_mode
 
-        if not config.integer("router-port"):
-            return install_mode(server, node)
-        from sentrio.cluster.router.port import install_router
-
-        return install_mode(server, node, install_router)
-    if config.integer("router-port"):
-        raise ConfigFileError("router-port needs a node of a cluster: cluster-enabled yes")
+        return install_mode(server, node)
     engine = server.engine
     BusDebugging(node.debugging, None)
     return [

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from sentrio.cluster.mode.commands.changes import ClusterCommands
@@ -29,19 +28,11 @@ from sentrio.node.engine.guards import STAGE_ROUTE
 
 if TYPE_CHECKING:
     from sentrio.node.composition import NodeComponents
-    from sentrio.node.engine.guards import Guard
     from sentrio.node.server.server import Server
 
 
-def install_mode(
-    server: Server,
-    node: NodeComponents,
-    install_router: Callable[[Server, Guard], Component] | None = None,
-) -> list[Component]:
-    """Make the components of cluster mode. Raises ConfigFileError if `nodes.conf` is unusable.
-
-    ``install_router`` makes the node a router, too. It takes over the guard that redirects clients.
-    """
+def install_mode(server: Server, node: NodeComponents) -> list[Component]:
+    """Make the components of cluster mode. Raises ConfigFileError if `nodes.conf` is unusable."""
     config = server.config
     engine = server.engine
     cluster = ClusterMode(server, node)
@@ -64,11 +55,7 @@ def install_mode(
         configure,
     )
     configure()
-    extra: list[Component] = []
-    if install_router is not None:
-        extra.append(install_router(server, redirector.guard))
-    else:
-        engine.guards.add(STAGE_ROUTE, redirector.guard)
+    engine.guards.add(STAGE_ROUTE, redirector.guard)
     queries = ClusterQueries(engine, cluster, redirector)
     node.telemetry.fields.append(queries.collect_info)
     migration = cluster.migration
@@ -95,5 +82,4 @@ def install_mode(
         TransactionCommands(engine, cluster),
         shards,
         ModuleCommands(engine, shards),
-        *extra,
     ]

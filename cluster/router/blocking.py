@@ -1,7 +1,7 @@
 """Blocking commands of the router's clients.
 
-A client borrows private connections for its blocking commands. It keeps them until it disconnects,
-because WAIT must cover writes made on them. If the node fails, its shard's records tell whether the
+A client borrows private connections for its blocking commands. It keeps them until it disconnects.
+If the node fails, its shard's records tell whether the
 command was served (:mod:`.recovery`). Without records it is resent: it may have been served at the
 last moment, but most likely it was still blocked.
 
@@ -24,7 +24,7 @@ from sentrio.cluster.router.dispatcher import SKIPPED, UNBOUND
 from sentrio.cluster.router.encoded import NULLS, read_items, read_number, read_text
 from sentrio.cluster.router.guard import MULTI_SLOT, NO_SLOT, Client, RouterGuard
 from sentrio.cluster.router.merging import merge_logical_and
-from sentrio.cluster.router.upstream import NOT_EXECUTED, Callback, Identity, Pool, RequestGroup
+from sentrio.cluster.router.upstream import NOT_EXECUTED, Callback, Identity, Pool
 from sentrio.node.engine.arguments import timeout_ms
 from sentrio.node.engine.command import BLOCKING, READONLY, WRITE, Command
 from sentrio.node.engine.cursor import ArgumentCursor
@@ -69,8 +69,6 @@ GRACE_MS: Final = 1000
 MAX_IDLE_POOLS: Final = 64
 REPLICA_POLL_INTERVAL_SECONDS: Final = 0.01
 LOSS_POLL_INTERVAL_SECONDS: Final = 0.1  # how often a WAIT checks whether a master was lost
-# The longest single WAIT on a client's dedicated connection, which cannot be closed to cancel it.
-MAX_WAIT_STEP_SECONDS: Final = 1.0
 GROUP_POLL_INTERVAL_SECONDS: Final = 1.0
 KEY_POLL_INTERVAL_SECONDS: Final = 0.1  # used if key tracking is unavailable
 # WAIT fails if a master that acknowledged a write of the client within this time is lost.
@@ -238,10 +236,7 @@ class BlockingRouter:
     def wait_for_replicas(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Wait until replicas of all masters have the client's writes (WAIT, WAITAOF).
 
-        Our nodes wait for all writes so far, so any private connection can ask them. Redis and
-        Valkey track writes per connection, so the client gets dedicated ones from now on. Its
-        earlier writes used shared connections, which must not block. The router polls those until
-        all their writes are replicated, including the writes of other clients.
+        A node waits for all its writes so far, so any private connection can ask it.
         """
         if not self._guard.fence(client, command, argv):
             return NO_REPLY
@@ -250,22 +245,11 @@ class BlockingRouter:
             self._guard.forward(client, command, argv, NO_SLOT)
         else:
             wait = self._guard.block(client, command, argv, 0, 0 if len(argv) == 3 else [0, 0])
-            questions: list[tuple[Pool, int]] = []
-            for slot, master in masters:
-                pools = [self._borrow(client)] if master.is_sentrio else self._list_used(client)
-                questions += [(pool, slot) for pool in pools]
-            poll = _ReplicaPoll(self._dispatcher, client, wait, questions, self.release_pool)
+            pool, slots = self._borrow(client), [slot for slot, _ in masters]
+            poll = _ReplicaPoll(self._dispatcher, client, wait, pool, slots, self.release_pool)
             wait.on_end = poll.cancel
-            client.dedicated |= not all(master.is_sentrio for _, master in masters)
             self._start(poll.run)
         return NO_REPLY
-
-    def _list_used(self, client: Client) -> list[Pool]:
-        """Return the connections that may have carried the client's writes."""
-        pools = [pool for pool in (client.own_pool, client.blocking_pool) if pool is not None]
-        if not client.dedicated or client.own_pool is None:
-            pools.append(self._dispatcher.find_pool(client.identity))
-        return pools
 
     # Keys in several slots.
 
@@ -329,8 +313,8 @@ class _BlockedTask(ABC):
 class _ReplicaPoll(_BlockedTask):
     """Polls the masters until enough replicas have acknowledged all writes.
 
-    Each of ``questions`` is a pool, and a slot of the master to ask through it. ``release``
-    gives up the connections that a client has borrowed.
+    ``slots`` has one slot of each master, and ``pool`` is borrowed by the client. ``release`` gives
+    that pool up.
     """
 
     def __init__(
@@ -338,11 +322,13 @@ class _ReplicaPoll(_BlockedTask):
         dispatcher: Dispatcher,
         client: Client,
         wait: Wait,
-        questions: list[tuple[Pool, int]],
+        pool: Pool,
+        slots: list[int],
         release: Callable[[Client], None],
     ) -> None:
         super().__init__(dispatcher, client, wait)
-        self._questions = questions
+        self._pool = pool
+        self._slots = slots
         self._release = release
         since_ns = dispatcher.engine.ended_ns - RECENT_WRITE_NS
         self._wrote = {target: ns for target, ns in client.wrote.items() if ns > since_ns}
@@ -367,8 +353,8 @@ class _ReplicaPoll(_BlockedTask):
 
     async def _ask_all(self, seconds: float, replies: list[bytes], done: trio.CancelScope) -> None:
         async with trio.open_nursery() as nursery:
-            for pool, slot in self._questions:
-                nursery.start_soon(self._ask, pool, slot, seconds, replies)
+            for slot in self._slots:
+                nursery.start_soon(self._ask, slot, seconds, replies)
         done.cancel()
 
     async def _collect(self, seconds: float) -> list[bytes]:
@@ -383,26 +369,16 @@ class _ReplicaPoll(_BlockedTask):
                         scope.cancel()
         return replies
 
-    async def _ask(self, pool: Pool, slot: int, seconds: float, replies: list[bytes]) -> None:
-        """Append a node's encoded reply, unless it has failed. Never blocks a shared link."""
-        words = self._wait.argv[:-1]
-        if pool in (self._client.own_pool, self._client.blocking_pool):
-            # Our nodes are not asked in steps, since each would also wait for later writes.
-            if pool is self._client.own_pool:
-                seconds = min(seconds, MAX_WAIT_STEP_SECONDS)
-            words.append(b"%d" % max(1, seconds * 1000))
-            request = self._dispatcher.make(words, slot, True)
-        else:
-            request = self._dispatcher.make([], slot, True)
-            # The timeout counts only if the user may not call MULTI.
-            request.group = RequestGroup([[b"MULTI"], [*words, b"1"], [b"EXEC"]], False)
+    async def _ask(self, slot: int, seconds: float, replies: list[bytes]) -> None:
+        """Append a master's encoded reply, unless that master has failed."""
+        words = [*self._wait.argv[:-1], b"%d" % max(1, seconds * 1000)]
+        request = self._dispatcher.make(words, slot, True)
         request.is_optional = True
-        wire = await self._await(pool, request)
+        wire = await self._await(self._pool, request)
         if IS_REPLICA in wire:
             self._dispatcher.refresh_soon()  # the next round asks its successor
         elif wire != SKIPPED:
-            is_wrapped = request.group is not None and wire[0] != ERROR
-            replies.append(read_items(wire)[0] if is_wrapped else wire)
+            replies.append(wire)
 
     async def _execute(self) -> None:
         """Poll until every master reports enough replicas, or the timeout expires."""
@@ -411,7 +387,7 @@ class _ReplicaPoll(_BlockedTask):
         counts = [0] * (len(argv) - 2)
         while True:
             replies = await self._collect(deadline - trio.current_time())
-            if len(replies) < len(self._questions):
+            if len(replies) < len(self._slots):
                 # A master that does not answer counts as having no up-to-date replicas.
                 replies.append(encode(self._wait.timeout_reply, 2))
             errors = [reply for reply in replies if reply[0] == ERROR]
@@ -532,8 +508,7 @@ class _CrossSlotWait(_BlockedTask):
         await trio.lowlevel.checkpoint_if_cancelled()  # nothing is taken for a client that has left
         cross_slot = self._cross_slot
         self._job_ended = trio.Event()
-        refusal = cross_slot.find_refusal(self._wait.command)
-        self._job = cross_slot.coordination.submit(self._client, make_plan, refusal, self._end_job)
+        self._job = cross_slot.coordination.submit(self._client, make_plan, self._end_job)
         self._dispatcher.flush()
         await self._job_ended.wait()
         return self._job_reply

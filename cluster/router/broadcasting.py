@@ -3,13 +3,13 @@
 Which requests are broadcast, and how replies are merged, follows from the command's tips, which
 COMMAND shows: ``request_policy`` and ``response_policy``.
 
-Our nodes pass changes of settings on to each other (`cluster/mode/sharing/`), so one that is down
-misses nothing. Those changes that must run only once go to just one of our nodes.
+The nodes pass changes of settings on to each other (`cluster/mode/sharing/`), so one that is down
+misses nothing. Those changes that must run only once go to just one node.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -33,7 +33,6 @@ from sentrio.cluster.router.merging import (
     merge_union,
     take_first,
 )
-from sentrio.cluster.router.peers import Peers
 from sentrio.cluster.router.upstream import (
     NOT_EXECUTED,
     Callback,
@@ -41,11 +40,12 @@ from sentrio.cluster.router.upstream import (
     Identity,
     UpstreamNode,
 )
-from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.command import READONLY, Command
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, Reply
 
+NOT_SENTRIO: Final = b"-" + refusals.NOT_A_SENTRIO_NODE.partition(b"%")[0]
 ALL_NODES: Final = "request_policy:all_nodes"
 ALL_SHARDS: Final = "request_policy:all_shards"
 # Broadcast commands that masters accept even while a script is running.
@@ -88,7 +88,6 @@ SPECIAL_MERGES: Final[dict[bytes, Merge]] = {
 # The same, where the result depends on the request's arguments.
 ARGUMENT_MERGES: Final[dict[bytes, Callable[[list[bytes], list[bytes]], bytes]]] = {
     b"acl|log": reports.merge_acl_log,
-    b"cluster|slot-stats": reports.merge_slot_stats,
     b"commandlog|get": reports.merge_slow_log,
     b"slowlog|get": reports.merge_slow_log,
 }
@@ -99,19 +98,12 @@ class Broadcasting:
 
     ``reply_filters`` take a broadcast's arguments and merged reply, and return the client's reply.
     ``observers`` get the client, too, once its reply is queued. ``own_parts`` return what the
-    router itself adds to the nodes' replies. ``start`` begins a task.
+    router itself adds to the nodes' replies.
     """
 
-    def __init__(
-        self,
-        guard: RouterGuard,
-        peers: Peers,
-        start: Callable[[Callable[[], Awaitable[None]]], None],
-    ) -> None:
+    def __init__(self, guard: RouterGuard) -> None:
         self.observers: dict[bytes, Callable[[Client, list[bytes], bytes], None]] = {}
         self.own_parts: dict[bytes, Callable[[Client, list[bytes]], bytes]] = {}
-        self._peers = peers
-        self._start = start
         self.reply_filters: dict[bytes, Callable[[list[bytes], bytes], bytes]] = {}
         self._guard = guard
         self._dispatcher = guard.dispatcher
@@ -127,26 +119,9 @@ class Broadcasting:
 
     def broadcast(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Send a request to all masters that own slots, or to all nodes."""
-        is_urgent = command.name in URGENT
-        if not self._guard.fence(client, command, argv, not is_urgent):
-            return NO_REPLY
-        if runs_at_one_node(command, argv):
-            wait = self._guard.block(client, command, argv)
-            self._start(partial(self._identify_and_send, client, wait))
-        else:
+        if self._guard.fence(client, command, argv, command.name not in URGENT):
             self._send(client, command, argv)
         return NO_REPLY
-
-    async def _identify_and_send(self, client: Client, wait: Wait) -> None:
-        """Find out first which nodes are ours."""
-        await self._peers.identify(self._peers.list_nodes())
-        session = client.session
-        if session.blocked is wait:
-            session.engine.blocking.cancel(wait)
-            self._send(client, wait.command, wait.argv)
-            session.engine.reply(session, NO_REPLY)  # ends CLIENT REPLY SKIP
-            self._dispatcher.flush()
-            client.connection.wake()
 
     def _send(self, client: Client, command: Command, argv: list[bytes]) -> None:
         is_urgent = command.name in URGENT
@@ -177,8 +152,8 @@ class Broadcasting:
         slotless_nodes = dispatcher.slotless_nodes if _concerns_all_nodes(command, argv) else []
         if command.name in KEY_REPORTS:
             slotless_nodes = dispatcher.list_importers()
-        if runs_at_one_node(command, argv) and any(self._is_ours(slot) for slot, _ in parts):
-            slotless_nodes = [node for node in slotless_nodes if not node.is_sentrio]
+        if runs_at_one_node(command, argv):
+            slotless_nodes = []
         collector = ReplyCollector(client, len(parts) + len(slotless_nodes), merge, end)
         collector.one_success_suffices = (
             "response_policy:one_succeeded" in tips or command.name == b"latency|graph"
@@ -204,10 +179,6 @@ class Broadcasting:
             else:
                 pool.open(target).post(request)
 
-    def _is_ours(self, slot: int) -> bool:
-        owner = self._dispatcher.owners[slot]
-        return owner is not None and owner.is_sentrio
-
     def _note_skipped(
         self, command: Command, slot: int, take: Callable[[bytes], None], wire: bytes
     ) -> None:
@@ -222,12 +193,14 @@ class Broadcasting:
     ) -> None:
         """Pass on the reply of a node without slots, or skip the node if it is down.
 
+        A replica that runs Redis or Valkey is skipped, too.
+
         Its other errors matter only for commands that change settings, because a node that has just
         joined may not know the user yet. One whose keys are needed is never skipped.
         """
         if command.name in KEY_REPORTS and not _is_best_effort(command):
             wire = UNBOUND if wire.startswith((*NOT_EXECUTED, UNCERTAIN)) else wire
-        elif wire.startswith((*NOT_EXECUTED, UNCERTAIN)):
+        elif wire.startswith((*NOT_EXECUTED, UNCERTAIN, NOT_SENTRIO)):
             self._warn(command, target)
             wire = SKIPPED
         elif wire[0] == ERROR and not _changes_settings(command):
@@ -236,11 +209,11 @@ class Broadcasting:
 
     def _warn(self, command: Command, target: UpstreamNode) -> None:
         """Log that a node has missed a change of settings."""
-        is_shared = target.is_sentrio and command.name in (b"config|set", *CONFIRMED)
+        is_shared = command.name in (b"config|set", *CONFIRMED)
         if _changes_settings(command) and not is_shared:
             self._dispatcher.engine.log.warning(
-                f"'{command.name.decode()}' has not reached {target}, which is down. Repeat it "
-                "when the node is back."
+                f"'{command.name.decode()}' has not reached {target}, which is down or does not "
+                "run Sentrio. Repeat it at that node."
             )
 
     def fan_out(self, command: Command, argv: list[bytes]) -> tuple[Parts, Merge]:
@@ -257,9 +230,8 @@ class Broadcasting:
                     self._warn(command, target)
             masters = alive
         if runs_at_one_node(command, argv):
-            ours = [slot for slot, target in masters if target.is_sentrio]
-            ours.sort(key=lambda slot: self._dispatcher.find_live_slot(slot) != slot)
-            masters = [(slot, target) for slot, target in masters if slot not in ours[1:]]
+            masters.sort(key=lambda each: self._dispatcher.find_live_slot(each[0]) != each[0])
+            del masters[1:]
         return [(slot, argv) for slot, _ in masters], self.find_merge(command, argv)
 
     def find_merge(self, command: Command, argv: list[bytes]) -> Merge:

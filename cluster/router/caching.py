@@ -100,7 +100,6 @@ class Caching:
     def _end(self, client: Client) -> None:
         if client.tracker is not None:
             self._guard.close_own_pool(client)
-            client.dedicated = False
 
     def _begin(
         self, client: Client, wait: Wait, previous: _UpstreamTracker | None, wire: bytes
@@ -116,7 +115,6 @@ class Caching:
             else:
                 self._track(client, previous.target, previous.argv)
         else:
-            client.dedicated = True
             client.pool_is_current = False
             if client.tracker is not None:
                 client.tracker.on_new_masters()  # reconnects to failed masters when they return
@@ -126,7 +124,7 @@ class Caching:
 
     def caching(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Store CLIENT CACHING, to be sent just before the client's next request."""
-        if client.dedicated and argv[2].upper() in (b"YES", b"NO"):
+        if client.tracker is not None and argv[2].upper() in (b"YES", b"NO"):
             client.caching_request = argv
             client.caching_target = []
             client.pool_is_current = False

@@ -21,7 +21,6 @@ from sentrio.cluster.router.peers import CLIENT_BITS, Peers, find_id_base
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.proxies import is_internal, is_internal_name
-from sentrio.node.protocol import refusals
 from sentrio.node.protocol.number import MAX_INTEGER
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError, Verbatim
@@ -33,7 +32,6 @@ if TYPE_CHECKING:
     from sentrio.cluster.router.upstream import ServerInstance, UpstreamNode
     from sentrio.node.client.address import Address
     from sentrio.node.client.codec import Reply as PlainReply
-    from sentrio.node.client.codec import Word
     from sentrio.node.client.connection import AsyncConnection
     from sentrio.node.engine.blocking import Wait
     from sentrio.node.engine.command import Command
@@ -99,10 +97,6 @@ class ClusterClients:
         ):
             guard.handlers[name] = partial(self._begin, operation)
 
-    @property
-    def _is_node(self) -> bool:
-        return self._engine.cluster is not None
-
     def _begin(
         self, operation: Operation, client: Client, command: Command, argv: list[bytes]
     ) -> Reply:
@@ -133,8 +127,6 @@ class ClusterClients:
         finally:
             session.blocked = wait
         assert isinstance(own, Verbatim)
-        if session.is_proxy and self._is_node:
-            return b""  # the other router asks this server as a node
         texts = [line for line in own.text.splitlines(True) if is_application(parse_line(line))]
         ids = IdFilter(argv)
 
@@ -155,21 +147,15 @@ class ClusterClients:
         is_old_form = len(argv) == 3
         if is_old_form:
             argv = [*argv[:2], b"ADDR", argv[2], b"SKIPME", b"no"]
-        own = ClientFilter(session, argv, True, self._knows_user)
-        if session.is_proxy and self._is_node:
-            return 0
+        own = ClientFilter(session, argv, True, lambda _: True)
         ids = IdFilter(argv)
 
         async def kill_at_node(
             connection: AsyncConnection, node: UpstreamNode, process: ServerInstance
-        ) -> int:
+        ) -> PlainReply:
             found = _select_lines(await self._peers.list_clients(node), process, ids)
             numbers = list(found) or [MAX_INTEGER]  # the node still checks the options
-            groups = [numbers] if process.is_sentrio else [[number] for number in numbers]
-            requests: list[list[Word]] = [
-                ["CLIENT", "KILL", "ID", *group, *ids.others] for group in groups
-            ]
-            return sum(_raise_first(await connection.pipeline(requests)))
+            return await connection.call("CLIENT", "KILL", "ID", *numbers, *ids.others)
 
         count = 0
         if self._concerns_others(session, ids.wanted):
@@ -184,20 +170,16 @@ class ClusterClients:
         return OK if is_old_form else count
 
     async def _unblock(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
-        if client.session.is_proxy and self._is_node:
-            return 0
         reply = command.handler(client.session, argv)
         wanted = int(argv[2])
 
         async def unblock_at_node(
             connection: AsyncConnection, _: UpstreamNode, process: ServerInstance
-        ) -> int:
+        ) -> PlainReply:
             number = wanted - find_id_base(process.run_id)
             if number >> CLIENT_BITS:
                 return 0
-            # A node with a `router-port` has the whole ID.
-            requests = [[*argv[:2], b"%d" % each, *argv[3:]] for each in (number, wanted)]
-            return sum(_raise_first(await connection.pipeline(requests)))
+            return await connection.call(*argv[:2], number, *argv[3:])
 
         if not self._concerns_others(client.session, {wanted}):
             return reply
@@ -211,14 +193,12 @@ class ClusterClients:
         """
         request = argv
         if command.name == b"client|pause" and [w.upper() for w in argv[3:]] in ([], [b"ALL"]):
-            if self._is_node:
-                raise ReplyError(refusals.PAUSE_ALL_AT_NODE)
             request = [*argv[:3], b"WRITE"]
         masters = {target for _, target in self._guard.dispatcher.masters()}
         nodes = [node for node in self._peers.list_nodes() if node in masters or len(argv) == 2]
         # The nodes come first, because they check the client's rights and the arguments.
         replies = await self._ask_nodes(client, nodes, lambda link, *_: link.call(*request))
-        if not replies and not self._is_node:
+        if not replies:
             raise ReplyError(NO_NODE)
         if not client.session.is_proxy:
             await self._ask_routers(client, argv)
@@ -240,9 +220,6 @@ class ClusterClients:
         except ErrorReply:
             pass  # without this right, the nodes still refuse those clients' requests
 
-    def _knows_user(self, name: bytes) -> bool:
-        return not self._is_node or self._engine.users.find(name) is not None
-
     # Other servers.
 
     def _concerns_others(self, session: Session, ids: set[int] | None) -> bool:
@@ -253,20 +230,14 @@ class ClusterClients:
     async def _ask_nodes(
         self, client: Client, nodes: list[UpstreamNode], step: NodeStep
     ) -> list[PlainReply]:
-        """Return the results of a step at each node, except this server. Raises ErrorReply."""
+        """Return the results of a step at each node. Raises ErrorReply."""
 
         async def ask(node: UpstreamNode, process: ServerInstance) -> PlainReply:
-            with closing(await self._peers.connect_to_node(client, node, process)) as connection:
+            with closing(await self._peers.connect_to_node(client, node)) as connection:
                 return await step(connection, node, process)
 
         found = await self._peers.identify(nodes)
-        return await self._gather(
-            [
-                partial(ask, node, process)
-                for node, process in found.items()
-                if find_id_base(process.run_id) != self._peers.id_base
-            ]
-        )
+        return await self._gather([partial(ask, *each) for each in found.items()])
 
     async def _ask_routers(self, client: Client, argv: list[bytes]) -> list[PlainReply]:
         """Return the other routers' replies to a request. Raises ErrorReply."""
@@ -316,7 +287,7 @@ def _select_lines(
     for line in text.splitlines():
         fields = parse_line(line)
         number = int(fields[b"id"])
-        unique = number if number > base else base + number
+        unique = base + number
         if is_application(fields) and ids.accepts(unique):
             found[number] = unique, line
     return found

@@ -95,7 +95,7 @@ def compose(
             ServerCommands(server),
             Telemetry(server),
         ]
-        router = Router(server, seeds, connections=connections)
+        router = Router(server, seeds, connections)
         server.engine.guards.add(STAGE_ROUTE, router.guard.admit)
         for group in REMOTE:
             server.engine.table.install(group, router)

@@ -22,7 +22,7 @@ ROUTER_DIRECTIVES: Final = frozenset(
 # Directives for nodes in the other sections.
 NODE_DIRECTIVES: Final = (
     *("aclfile", "acl-pubsub-default", "acllog-max-len", "tls-auth-clients-user"),
-    *("tracking-table-max-keys", "router-port"),
+    "tracking-table-max-keys",
     *("slow-read-threshold", "slow-read-max-children", "slow-read-max-memory"),
 )
 # The directives that redis-py's parameters in a URL stand for.

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.router.probe import ForeignNode, LoginDenied, UpstreamProbe
+from sentrio.cluster.router.probe import ForeignNode, LoginDenied, NotSentrio, UpstreamProbe
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.errors import Unreachable
@@ -60,7 +60,7 @@ class Discovery:
         network: Connector,
         log: Log,
         seeds: Iterable[Address],
-        auth_gate: AuthGate | None,
+        auth_gate: AuthGate,
     ) -> None:
         self._dispatcher = dispatcher
         self._network = network
@@ -75,7 +75,7 @@ class Discovery:
         self._refresh_requested = trio.Event()
         self._logged_errors: dict[UpstreamNode, str] = {}  # what was last logged about each node
         self.known = trio.Event()  # set once the cluster has answered
-        self._auth_gate = auth_gate  # None at a node, which knows its password
+        self._auth_gate = auth_gate
         self._auth_check_due = -math.inf
 
     def refresh_soon(self) -> None:
@@ -112,9 +112,6 @@ class Discovery:
         One replica in common is not enough: it may have been reset, and have joined another.
         """
         listed = view.lines.keys()
-        host = self._dispatcher.engine.cluster
-        if host is not None:  # this router is a part of a node
-            return host.node_id in listed
         return bool(listed & self._masters) or 2 * len(listed & self._members) >= len(self._members)
 
     async def run(self) -> None:
@@ -209,7 +206,7 @@ class Discovery:
     async def _check_auth(self, probe: UpstreamProbe) -> None:
         """Follow changes of the nodes' password, unless that was done a moment ago."""
         gate = self._auth_gate
-        if gate is None or trio.current_time() < self._auth_check_due:
+        if trio.current_time() < self._auth_check_due:
             return
         self._auth_check_due = trio.current_time() + AUTH_CHECK_INTERVAL_SECONDS
         credentials = self._credentials
@@ -237,7 +234,7 @@ class Discovery:
 
     def _log_error(self, target: UpstreamNode, error: Unreachable) -> None:
         """Log an error once. After startup, a node that is merely down is not logged."""
-        if not self.known.is_set() or isinstance(error, LoginDenied | ForeignNode):
+        if not self.known.is_set() or isinstance(error, LoginDenied | ForeignNode | NotSentrio):
             if self._logged_errors.get(target) != str(error):
                 self._logged_errors[target] = str(error)
                 text = str(error)
@@ -268,7 +265,6 @@ class Discovery:
         failed = {line.id for line in lines if "fail" in line.flags}
         if not view.has_majority():
             failed |= {line.id for line in lines if line.is_failing and line.id not in answering}
-        host = dispatcher.engine.cluster
         owners: list[UpstreamNode | None] = [None] * SLOTS
         found: dict[str, UpstreamNode] = {}  # by ID
         for first, last, nodes in parse_slot_map(reply, asked.host):
@@ -282,8 +278,6 @@ class Discovery:
                 self.find_probe(target)
                 if address is nodes[0]:
                     owners[first : last + 1] = [target] * (last + 1 - first)
-                    if host is not None and address.node_id == host.node_id:
-                        dispatcher.myself = target
         unlisted = self._find_unlisted(asked, view, found, failed)
         dispatcher.slotless_masters = {
             target: dispatcher.slotless_masters.get(target, False)

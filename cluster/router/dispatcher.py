@@ -11,7 +11,7 @@ connection would send the client's password there.
 
 **Order.** The requests of one client for one key are executed in the order in which it sent them.
 
-- One connection keeps the order by itself, until the node refuses a request. Our nodes then refuse
+- One connection keeps the order by itself, until the node refuses a request. The node then refuses
   the following ones, too (`node/engine/proxies.py`), and all are repeated together.
 - A request that a later one has nevertheless overtaken is not retried (:mod:`.ordering`).
 - While a request waits, or is at another node than the slot's owner, later ones for its slot are
@@ -119,7 +119,6 @@ class Dispatcher:
         "owners",
         "slotless_nodes",
         "slotless_masters",
-        "myself",
         "targets",
         "pools",
         "shared",
@@ -161,8 +160,6 @@ class Dispatcher:
         ] = []  # the nodes without slots: replicas, and some masters
         # The live masters among them, each with whether it was importing keys when last asked.
         self.slotless_masters: dict[UpstreamNode, bool] = {}
-        # The node that this router is a part of, once it is known to be a master.
-        self.myself: UpstreamNode | None = None
         self.targets: dict[tuple[str, int], UpstreamNode] = {}  # by host and port
         self.pools: dict[Pool, None] = {}  # all of them
         # The pools that clients share, by identity.
@@ -421,8 +418,8 @@ class Dispatcher:
                 pool.on_loss(upstream.target)
             upstream.target.is_lost = not upstream.stream  # it may be unable to serve for long
             upstream.close()
-        elif upstream.process.is_sentrio:
-            self._post_internal(upstream, pool.identity.make_hello(upstream.process), 0)
+        else:
+            self._post_internal(upstream, pool.identity.make_hello(), 0)
         waiting.sort(key=_get_first_serial)
         parked: dict[tuple[Sender | None, int], Hold] = {}
         for request, wire in waiting:

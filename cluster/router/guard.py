@@ -64,18 +64,9 @@ MULTI_SLOT: Final = -2
 # Commands that concern a single node, or would change the state of a shared connection.
 UNSHAREABLE: Final = frozenset(
     (
-        *(b"asking", b"failover", b"hotkeys|get", b"hotkeys|reset", b"hotkeys|start"),
-        *(b"hotkeys|stop", b"psync", b"readonly", b"readwrite", b"replconf", b"replicaof"),
-        *(b"script|debug", b"shutdown", b"slaveof", b"sync", b"trimslots"),
-        *(b"cluster|addslots", b"cluster|addslotsrange", b"cluster|bumpepoch", b"cluster|delslots"),
-        *(b"cluster|delslotsrange", b"cluster|failover", b"cluster|flushslots", b"cluster|forget"),
-        *(b"cluster|migrateslots", b"cluster|cancelslotmigrations", b"cluster|migration"),
-        *(b"cluster|replicate", b"cluster|reset", b"cluster|saveconfig", b"cluster|setslot"),
-        *(b"cluster|set-config-epoch", b"cluster|syncslots", b"cluster|completions"),
-        *(b"cluster|transaction", b"cluster|transaction_ro", b"cluster|transaction_forget"),
-        *(b"cluster|transaction_status", b"cluster|router_announce"),
-        *(b"module|load", b"module|loadex", b"module|unload", b"module|restore"),
-        *(b"cluster|module", b"cluster|module_ro"),
+        *(b"failover", b"hotkeys|get", b"hotkeys|reset", b"hotkeys|start", b"hotkeys|stop"),
+        *(b"psync", b"replconf", b"replicaof", b"script|debug", b"shutdown", b"slaveof", b"sync"),
+        *(b"module|load", b"module|loadex", b"module|unload", b"module|restore", b"trimslots"),
     )
 )
 
@@ -128,7 +119,6 @@ class Client(Sender):
     - ``pool``: the upstream connections for its requests, usually shared with other clients.
     - ``pool_is_current``: ``pool`` matches its user, protocol and database. Enables the fast path.
     - ``own_pool``: private connections for per-connection state, or None until they are needed.
-    - ``dedicated``: all requests use ``own_pool``, because of CLIENT TRACKING or WAIT.
     - ``watched``: the slots of its watched keys.
     - ``watch_lost``: a watching connection broke or a watched slot moved, so EXEC must fail.
     - ``user``, ``password``: its credentials; empty if it has not authenticated.
@@ -157,7 +147,6 @@ class Client(Sender):
         "pool",
         "pool_is_current",
         "own_pool",
-        "dedicated",
         "watched",
         "watch_lost",
         "user",
@@ -188,7 +177,6 @@ class Client(Sender):
         self.pool: Pool = dispatcher.find_pool(Identity(b"", b"", 2, 0))
         self.pool_is_current = False
         self.own_pool: Pool | None = None
-        self.dedicated = False
         self.watched: dict[int, None] = {}
         self.watch_lost = False
         self.user = b""
@@ -262,15 +250,12 @@ class RouterGuard:
 
     handlers    routing functions by command name, for commands that need special handling. The
                 names of subcommands begin with that of the container.
-    fallback    the node's own guard, for its other clients and for requests that the node can
-                execute itself. None on a standalone router.
     """
 
     __slots__ = (
         "dispatcher",
         "handlers",
         "local",
-        "fallback",
         "is_fully_ordered",
         "_parts",
         "_kinds",
@@ -281,12 +266,10 @@ class RouterGuard:
         dispatcher: Dispatcher,
         parts: RouterParts,
         local: frozenset[bytes],
-        fallback: Callable[[Session, Command, list[bytes]], Reply] | None,
     ) -> None:
         self.dispatcher = dispatcher
         self.handlers: dict[bytes, Handler] = dict.fromkeys(UNSHAREABLE, _refuse_unshareable)
         self.local = local  # the names of commands for this server
-        self.fallback = fallback
         self.is_fully_ordered = False  # router-order full
         self._parts = parts
         self._kinds: dict[Command, int] = {}
@@ -295,7 +278,7 @@ class RouterGuard:
         """Return None if this server executes the request, an error, NO_REPLY or QUEUED."""
         client = session.promises
         if not isinstance(client, Client):
-            return None if self.fallback is None else self.fallback(session, command, argv)
+            return None
         kind = self._kinds.get(command, -1)
         if (
             kind == FIRST
@@ -306,10 +289,7 @@ class RouterGuard:
             and client.count < client.window
             and session.out_size < MAX_UNREAD_BYTES
         ):
-            slot = key_slot(argv[1])
-            if self.dispatcher.myself is not None and self._is_local(client, command, argv, slot):
-                return None
-            self.forward(client, command, argv, slot)
+            self.forward(client, command, argv, key_slot(argv[1]))
             return NO_REPLY
         if kind < 0:
             kind = self._kinds[command] = self._classify(command)
@@ -337,7 +317,7 @@ class RouterGuard:
             if denial is not None:
                 return denial
         if gate & GATE_MULTI and command.name not in NEVER_QUEUED:
-            return QUEUED  # by the engine, even if this node is a replica or out of memory
+            return QUEUED  # by the engine
         if gate & GATE_SUBSCRIBED and session.protocol == 2:
             if command.name not in SUBSCRIBED_ALLOWED:
                 return None
@@ -361,7 +341,7 @@ class RouterGuard:
                 return refusal
             if client.caching_request:
                 client.note_request(command, argv)
-            use_own = client.dedicated or client.watched or gate & GATE_NO_TOUCH
+            use_own = client.tracker is not None or client.watched or gate & GATE_NO_TOUCH
             pool = (
                 self.get_own_pool(client) if use_own else self.dispatcher.find_pool(client.identity)
             )
@@ -389,12 +369,12 @@ class RouterGuard:
             return self._parts.broadcasting.broadcast(client, command, argv)
         if slot == NO_SLOT and command.flags & MODULE:
             return self._parts.waiting.forward_alone(client, command, argv)
-        return self.route_to_slot(client, command, argv, slot)
+        self.forward(client, command, argv, slot)
+        return NO_REPLY
 
     def _check_rights(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Check a request that no node may get as it is. Return None if it is allowed."""
-        rights = self._parts.rights
-        denial = None if rights is None else rights.check(client, command, argv)
+        denial = self._parts.rights.check(client, command, argv)
         if type(denial) is Error and command.name == b"exec":
             self._parts.transactions.end_watches(client)  # the engine discards the transaction
         return denial
@@ -415,36 +395,6 @@ class RouterGuard:
         if not is_waiting and command.name != b"exec":
             client.last_message = client.total + 1
         return is_waiting
-
-    def route_to_slot(
-        self, client: Client, command: Command, argv: list[bytes], slot: int
-    ) -> Reply:
-        """Route a request whose keys, if it has any, are in one slot."""
-        if slot != NO_SLOT and self._is_local(client, command, argv, slot):
-            return None
-        self.forward(client, command, argv, slot)
-        return NO_REPLY
-
-    def _is_local(self, client: Client, command: Command, argv: list[bytes], slot: int) -> bool:
-        """Return whether this node can execute a request with keys itself.
-
-        It cannot while an earlier request of the client may be on its way to this node.
-        """
-        myself = self.dispatcher.myself
-        if (
-            myself is None
-            or self.dispatcher.owners[slot] is not myself
-            or client.own_pool is not None
-        ):
-            return False
-        if client.count:
-            upstream = client.pool.upstreams.get(myself)
-            if client.pool.holds or (upstream is not None and upstream.is_busy):
-                return False
-        engine = client.session.engine
-        if len(engine.guards.ordered) > 1 and engine.config.boolean("sync-replication"):
-            return False  # a later guard may refuse it, and only forwarded requests are repeated
-        return self.fallback is None or self.fallback(client.session, command, argv) is None
 
     def find_slot(self, command: Command, argv: list[bytes]) -> int:
         """Return the slot of all keys of a request, NO_SLOT if it has no keys, or MULTI_SLOT."""

@@ -29,7 +29,7 @@ NUMBER: Final = re.compile(r"-?\d+(\.\d+)?")
 
 # These describe the process that the client is connected to. The fields of SOFTWARE are excepted.
 OWN_SECTIONS: Final = ("Server", "Clients")
-SOFTWARE: Final = re.compile(r"(redis|valkey|sentrio)_(?!mode).*|server_name|total_blocking_.*")
+SOFTWARE: Final = re.compile(r"(redis|sentrio)_(?!mode).*|total_blocking_.*")
 OWN_FIELDS: Final = frozenset(
     (
         *("total_connections_received", "rejected_connections", "evicted_clients"),
@@ -39,7 +39,7 @@ OWN_FIELDS: Final = frozenset(
         *("client_query_buffer_limit_disconnections", "client_output_buffer_limit_disconnections"),
     )
 )
-# A router of its own executes commands such as PING, and has errors, which count like a master's.
+# The router executes commands such as PING, and has errors, which count like a master's.
 COUNTED_SECTIONS: Final = ("Commandstats", "Errorstats", "Latencystats")
 COUNTED_FIELDS: Final = (
     *("total_commands_processed", "total_error_replies"),
@@ -79,8 +79,7 @@ def merge_info(
     wanted = [name.lower() for name in (*OWN_SECTIONS, "Stats", *COUNTED_SECTIONS, *ADDED_SECTIONS)]
     information = find_component(engine.components, Information)
     own = _parse([information.print(wanted)])
-    if engine.cluster is None:
-        _count_own(sections, own)
+    _count_own(sections, own)
     if "Memory" in sections:
         _count_hosts_once(sections["Memory"], hosts)
     merged = {
@@ -155,7 +154,7 @@ def _merge_section(title: str, fields: dict[str, list[str]], own: Sections) -> d
 def _describe_router(fields: dict[str, list[str]], own: dict[str, list[str]]) -> dict[str, str]:
     merged = {}
     for name, values in fields.items():
-        if name in ("redis_mode", "server_mode"):
+        if name == "redis_mode":
             merged[name] = "standalone"
         elif name.startswith("total_blocking_"):
             merged[name] = _add(values)

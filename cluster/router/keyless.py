@@ -11,9 +11,8 @@ from sentrio.node.client.address import Address
 from sentrio.node.config.router import concerns_routing
 from sentrio.node.engine.component import find_component
 from sentrio.node.protocol import refusals
-from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, Encoded, Error, Reply, Verbatim, encode
-from sentrio.node.protocol.slots import SLOTS, key_slot
+from sentrio.node.protocol.slots import key_slot
 from sentrio.node.services.diagnostics.info import Information
 
 if TYPE_CHECKING:
@@ -35,20 +34,15 @@ def add_keyless_handlers(guard: RouterGuard, broadcasting: Broadcasting) -> None
     guard.handlers[b"role"] = lambda client, command, argv: MASTER_ROLE
     guard.handlers[b"debug"] = partial(_route_debug, guard, broadcasting)
     guard.handlers[b"info"] = partial(_route_info, guard, broadcasting)
-    for name in (b"cluster|countkeysinslot", b"cluster|getkeysinslot", b"cluster|flushslot"):
-        guard.handlers[name] = partial(_route_by_slot, guard)
-    if guard.fallback is None:
-        guard.handlers[b"config|set"] = partial(_route_setting, guard, broadcasting)
-        for name in cluster_commands.NAMES:
-            guard.handlers[name] = lambda client, command, argv: cluster_commands.NO_CLUSTER
+    guard.handlers[b"config|set"] = partial(_route_setting, broadcasting)
+    for name in cluster_commands.NAMES:
+        guard.handlers[name] = lambda client, command, argv: cluster_commands.NO_CLUSTER
 
 
-def find_error(guard: RouterGuard, command: Command, argv: list[bytes]) -> Error | None:
+def find_error(command: Command, argv: list[bytes]) -> Error | None:
     """Return the error for a request that no node may get, also inside a transaction."""
     if command.name == b"swapdb":
         return NO_SWAP
-    if guard.fallback is not None:
-        return None
     if command.name in cluster_commands.NAMES:
         return cluster_commands.NO_CLUSTER
     if command.name == b"config|set":
@@ -58,13 +52,9 @@ def find_error(guard: RouterGuard, command: Command, argv: list[bytes]) -> Error
 
 
 def _route_setting(
-    guard: RouterGuard,
-    broadcasting: Broadcasting,
-    client: Client,
-    command: Command,
-    argv: list[bytes],
+    broadcasting: Broadcasting, client: Client, command: Command, argv: list[bytes]
 ) -> Reply:
-    error = find_error(guard, command, argv)
+    error = find_error(command, argv)
     return broadcasting.broadcast(client, command, argv) if error is None else error
 
 
@@ -83,15 +73,6 @@ def _route_info(
     addresses = ",".join(str(Address(node.host, node.port)) for node in nodes)
     section = find_component(dispatcher.engine.components, Information).print(["router"])
     return Verbatim(b"%srouter_nodes:%s\r\n" % (section, addresses.encode()))
-
-
-def _route_by_slot(
-    guard: RouterGuard, client: Client, command: Command, argv: list[bytes]
-) -> Reply:
-    slot = parse_integer(argv[2])
-    if guard.fence(client, command, argv):
-        guard.forward(client, command, argv, NO_SLOT if slot is None else slot % SLOTS)
-    return NO_REPLY
 
 
 def _route_debug(

@@ -13,7 +13,6 @@ from sentrio.cluster.router.broadcasting import URGENT
 from sentrio.cluster.router.discovery import NO_ACCESS
 from sentrio.cluster.router.guard import NO_SLOT, NO_TOUCH, Client, RouterGuard
 from sentrio.cluster.router.upstream import Identity, Pool
-from sentrio.node.acl.users import DEFAULT
 from sentrio.node.engine.command import ADMIN, NO_AUTH, Command
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.protocol import refusals
@@ -25,32 +24,20 @@ from sentrio.node.services.clients.connection import WRONG_PASSWORD
 if TYPE_CHECKING:
     from sentrio.cluster.router.auth_gate import AuthGate
     from sentrio.node.engine.blocking import Wait
-    from sentrio.node.engine.session import Session
 
 # Authentication and ACL errors, which a retry cannot fix.
 AUTH_ERRORS: Final = (b"-NOPERM", b"-NOAUTH", b"-WRONGPASS")
 NO_LOGIN: Final = b"-NOAUTH Authentication required.\r\n"
-CERTIFICATE_USER: Final = (
-    b"NOAUTH This client is the user '%b' by its certificate, which a router cannot show to other "
-    b"nodes. Send AUTH with the user's name and password, or use the nodes' own ports."
-)
 MAX_CREDENTIAL_BYTES: Final = 16 * 1024  # a node accepts no longer argument before a login
 
 
 class Logins:
-    """Chooses the identity of each client.
+    """Chooses the identity of each client."""
 
-    Without an ``auth_gate``, this server is a node with its own users. Its engine authenticates
-    clients, and the router only records their credentials for requests to other nodes.
-    """
-
-    def __init__(self, guard: RouterGuard, auth_gate: AuthGate | None) -> None:
+    def __init__(self, guard: RouterGuard, auth_gate: AuthGate) -> None:
         self._guard = guard
         self._dispatcher = guard.dispatcher
         self._auth_gate = auth_gate
-        self._is_node = auth_gate is None
-        if self._is_node:
-            guard.dispatcher.engine.users.on_login.append(_note_login)
         guard.handlers |= {
             b"auth": self.authenticate,
             b"hello": self.hello,
@@ -65,8 +52,6 @@ class Logins:
             return None
         if client.count:
             return self._guard.wait_for_replies(client, command, argv)
-        if self._is_node:
-            return None
         user = b"" if len(argv) == 2 else argv[1]
         return self._log_in(client, command, argv, user, argv[-1])
 
@@ -76,12 +61,9 @@ class Logins:
         Shared connections stay authenticated when the nodes later get a password. So before an
         anonymous client uses them, a node must confirm that it still requires none.
         """
-        name = client.session.user.name
-        if self._is_node and name != (client.user or DEFAULT) and not command.flags & NO_AUTH:
-            return Error(CERTIFICATE_USER % name)
         if self._is_harmless(command):
             return None
-        if self._is_node or not self._dispatcher.was_open:
+        if not self._dispatcher.was_open:
             client.is_admitted = True
             return None
         wait = self._guard.block(client, command, argv)
@@ -118,7 +100,6 @@ class Logins:
         self, client: Client, command: Command, argv: list[bytes], user: bytes, password: bytes
     ) -> Reply:
         session = client.session
-        assert self._auth_gate is not None
         if max(len(user), len(password)) > MAX_CREDENTIAL_BYTES:
             return Error(WRONG_PASSWORD)
         login = self._auth_gate.translate(user, password)
@@ -160,7 +141,7 @@ class Logins:
             client.user = pool.identity.user
             client.password = pool.identity.password
             client.is_admitted = True
-            if self._auth_gate is not None and (client.user or client.password):
+            if client.user or client.password:
                 self._auth_gate.admit(session, client.user)
                 client.is_new_login = wait.command.name != b"select"
             session.db = session.engine.keyspace.databases[pool.identity.db]
@@ -181,7 +162,7 @@ class Logins:
             return self._guard.wait_for_replies(client, command, argv)
         client.pool_is_current = False
         at = _find_credentials(argv)
-        if self._is_node or not at:
+        if not at:
             return None
         return self._log_in(client, command, argv, argv[at + 1], argv[at + 2])
 
@@ -223,19 +204,10 @@ class Logins:
         if client.count:
             return self._guard.wait_for_replies(client, command, argv)
         client.user = client.password = b""
-        client.dedicated = client.pool_is_current = client.is_admitted = False
+        client.pool_is_current = client.is_admitted = False
         client.watched = {}
         client.watch_lost = False
         return None
-
-
-def _note_login(session: Session, name: bytes, password: bytes) -> None:
-    """Note the credentials that this node has accepted from a client, for the other nodes."""
-    client = session.promises
-    if isinstance(client, Client):
-        client.user = name
-        client.password = password
-        client.pool_is_current = False
 
 
 def _find_credentials(argv: list[bytes]) -> int:

@@ -21,16 +21,12 @@ from sentrio.cluster.router.upstream import (
     DISCARDED,
 )
 from sentrio.node.engine.command import Command
-from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR
-from sentrio.node.protocol.resp import encode_error
 
 # Merges the encoded replies of all parts, none of which is an error.
 Merge = Callable[[list[bytes]], bytes]
 # Requests, each with the slot whose owner executes it.
 Parts = list[tuple[int, list[bytes]]]
-
-UNKNOWN_PATTERNS: Final = encode_error(refusals.UNKNOWN_PATTERNS)
 
 
 class ReplyCollector:
@@ -159,11 +155,8 @@ def merge_subscribers(parts: list[bytes]) -> bytes:
 
 
 def merge_patterns(parts: list[bytes]) -> bytes:
-    """Merge PUBSUB NUMPAT. Our nodes list their patterns' digests, and others only count them."""
-    parts = [part for part in parts if part not in (b":0\r\n", b"*0\r\n")]
-    if all(part.startswith(b"*") for part in parts):
-        return write_number(len({item for part in parts for item in read_items(part)}))
-    return parts[0] if len(parts) == 1 else UNKNOWN_PATTERNS
+    """Merge PUBSUB NUMPAT, for which the nodes give a router the digests of their patterns."""
+    return write_number(len({item for part in parts for item in read_items(part)}))
 
 
 def choose_any(parts: list[bytes]) -> bytes:

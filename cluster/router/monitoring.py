@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.router.clients import NO_NODE, is_application, parse_line
+from sentrio.cluster.router.clients import NO_NODE
 from sentrio.cluster.router.upstream import UpstreamNode
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply as PlainReply
@@ -25,7 +25,7 @@ from sentrio.node.engine.admission import NEVER_QUEUED
 from sentrio.node.engine.arguments import REDACTED
 from sentrio.node.engine.command import ADMIN, MAY_REPLICATE, READONLY, WRITE, Command
 from sentrio.node.engine.guards import STAGE_ROUTER_MONITOR
-from sentrio.node.engine.proxies import ROUTER_NAME, is_internal_name
+from sentrio.node.engine.proxies import ROUTER_NAME
 from sentrio.node.engine.session import GATE_NO_KEYSPACE, REPLY_OFF, Session
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply
 from sentrio.node.services.diagnostics.monitor import format_line
@@ -39,12 +39,9 @@ if TYPE_CHECKING:
 Source = UpstreamNode | Address  # a node, or a router
 
 DISCOVERY_INTERVAL_SECONDS: Final = 1.0
-MAX_HIDDEN_ADDRESSES: Final = 65536  # for each of Redis's or Valkey's nodes
 DENIALS: Final = ("NOPERM", "NOAUTH", "WRONGPASS")
 NO_KEYSPACE: Final = Error(b"ERR Replica can't interact with the keyspace")
-# The client's address, the command, and the rest.
-LINE: Final = re.compile(rb'\S+ \[\d+ (\S+)\] "([^"]*)"(.*)')
-NEW_NAME: Final = re.compile(rb' "SETNAME" "([^"]*)"', re.IGNORECASE)
+COMMAND: Final = re.compile(rb'\S+ \[\d+ \S+\] "([^"]*)"')  # in a line of MONITOR
 # A node cannot tell whose these are, because a connection sends them before it has a name.
 HANDSHAKE: Final = (b"auth", b"hello", b"reset")
 
@@ -201,7 +198,7 @@ class MonitorFeed:
                 if isinstance(source, UpstreamNode):
                     await self._follow_node(source, settled)
                 elif connection := await self._peers.connect_to_router(self._client, source):
-                    await connection.listen(["MONITOR"], partial(self._take, settled, None))
+                    await connection.listen(["MONITOR"], partial(self._take, settled, False))
         except ErrorReply as error:
             if isinstance(source, UpstreamNode) and error.code in DENIALS:
                 self._denial = error.text.encode()
@@ -214,55 +211,25 @@ class MonitorFeed:
             settled.set()
 
     async def _follow_node(self, node: UpstreamNode, settled: trio.Event) -> None:
-        process = (await self._peers.identify([node])).get(node)
-        # Our nodes leave out internal connections themselves, also their master's.
-        if process is None or not (process.is_sentrio or self._is_master(node)):
-            return
-        with closing(await self._peers.connect_to_node(self._client, node, process)) as connection:
-            hidden: dict[bytes, None] = {}
-            if not process.is_sentrio:
-                (text,) = await connection.pipeline([["CLIENT", "LIST"]])
-                lines = [] if isinstance(text, ErrorReply) else map(parse_line, text.splitlines())
-                hidden = {fields[b"addr"]: None for fields in lines if not is_application(fields)}
+        """Pass on a node's lines. It leaves out internal connections, also its master's."""
+        if await self._peers.identify([node]):
+            with closing(await self._peers.connect_to_node(self._client, node)) as connection:
+                await connection.listen(["MONITOR"], partial(self._take, settled, True))
 
-            def is_shown(line: bytes) -> bool:
-                if process.is_sentrio:
-                    return _is_from_application({}, line)
-                if not self._is_master(node):
-                    raise Unreachable(f"{node} has become a replica")
-                return _is_from_application(hidden, line)
-
-            await connection.listen(["MONITOR"], partial(self._take, settled, is_shown))
-
-    def _is_master(self, node: UpstreamNode) -> bool:
-        return node not in self._monitoring.dispatcher.slotless_nodes
-
-    def _take(
-        self, settled: trio.Event, is_shown: Callable[[bytes], bool] | None, message: PlainReply
-    ) -> None:
-        """Handle a message of a node, or without ``is_shown`` of a router."""
+    def _take(self, settled: trio.Event, is_from_node: bool, message: PlainReply) -> None:
+        """Handle a message of a node or of another router."""
         if isinstance(message, ErrorReply):
             raise message
         if not settled.is_set():
-            self._is_permitted |= is_shown is not None
+            self._is_permitted |= is_from_node
             settled.set()
-        elif is_shown is None or is_shown(message):
+        elif not (is_from_node and _is_handshake(message)):
             self.send(b"+%b\r\n" % message)
 
 
-def _is_from_application(hidden: dict[bytes, None], line: bytes) -> bool:
-    """Return whether a node's line is shown. Add the addresses of new links to ``hidden``."""
-    found = LINE.fullmatch(line)
-    if found is None:
-        return True
-    address, word = found[1], found[2].lower()
-    if word in (b"hello", b"client") and (name := NEW_NAME.search(found[3])):
-        hidden.pop(address, None)
-        if is_internal_name(name[1]):
-            hidden[address] = None
-            if len(hidden) > MAX_HIDDEN_ADDRESSES:
-                del hidden[next(iter(hidden))]
-    return address not in hidden and word not in HANDSHAKE
+def _is_handshake(line: bytes) -> bool:
+    found = COMMAND.match(line)
+    return found is not None and found[1].lower() in HANDSHAKE
 
 
 def _redact(command: Command, argv: list[bytes]) -> list[bytes]:

@@ -7,9 +7,9 @@ request, unless both only read. That also keeps it behind a transaction over sev
 takes several round trips. The same applies after WATCH, which waits for the end of the
 migration if its key has already moved.
 
-Other failures cannot be anticipated. Redis and Valkey execute the rest of a pipeline when
-CLUSTERDOWN or LOADING ends, and a broken connection may have carried a write behind a read. A
-request that was overtaken in this way fails, because retrying it would reverse the order. A node
+Other failures cannot be anticipated. A node executes the rest of a pipeline after ASK, and a broken
+connection may have carried a write behind a read. A request that was overtaken in this way fails,
+because retrying it would reverse the order. A node
 that records replies keeps those of such reads (``Upstream._find_exposed_reads``).
 """
 

@@ -17,7 +17,7 @@ class RouterParts(Protocol):
     """The parts send their requests through the guard, so they are made after it."""
 
     logins: Logins  # checks passwords
-    rights: Rights | None  # checks the ACL; None at a node, whose engine has done that
+    rights: Rights  # checks the ACL
     transactions: TransactionRouter  # routes MULTI and WATCH
     cross_slot: CrossSlotRequests  # routes requests with keys in several slots
     broadcasting: Broadcasting  # routes requests that concern all masters or all nodes

@@ -1,7 +1,6 @@
 """The other servers of the deployment, for commands that concern them all: nodes and routers.
 
-Routers find each other in the nodes' registry (`cluster/mode/sharing/routers.py`). Redis's and
-Valkey's nodes have none, so in front of them each router knows only itself.
+Routers find each other in the nodes' registry (`cluster/mode/sharing/routers.py`).
 """
 
 from __future__ import annotations
@@ -100,8 +99,7 @@ class Peers:
         """Announce this router, and return the others that have done so lately."""
         for node in sorted(self.list_nodes(), key=lambda node: node is not self._registrar):
             try:
-                if not (await self._discovery.identify(node)).is_sentrio:
-                    continue
+                await self._discovery.identify(node)
                 reply = await self._discovery.find_probe(node).call(self._make_announcement())
             except Unreachable:
                 continue
@@ -122,7 +120,7 @@ class Peers:
         config = self._config
         # The port that the nodes' kind of connections can use comes first.
         names = ("tls-port", "port") if config.boolean("tls-cluster") else ("port", "tls-port")
-        port = next(filter(None, map(config.integer, ("router-port", *names))), 0)
+        port = next(filter(None, map(config.integer, names)), 0)
         hosts = [host.strip("-") for host in config.values("bind")]
         host = hosts[0] if hosts and WILDCARD_ADDRESSES.isdisjoint(hosts) else ""
         return ["CLUSTER", "ROUTER_ANNOUNCE", host, str(port)] if port else ["CLUSTER", "ROUTERS"]
@@ -142,12 +140,10 @@ class Peers:
         )
         return text
 
-    async def connect_to_node(
-        self, client: Client, node: UpstreamNode, process: ServerInstance
-    ) -> AsyncConnection:
+    async def connect_to_node(self, client: Client, node: UpstreamNode) -> AsyncConnection:
         """Return a new connection with a client's rights. Raises Unreachable and ErrorReply."""
         address = Address(node.host, node.port)
-        return (await self._log_in(address, client.user, client.password, process.is_sentrio))[0]
+        return (await self._log_in(address, client.user, client.password))[0]
 
     async def connect_to_router(self, client: Client, address: Address) -> AsyncConnection | None:
         """Like :meth:`connect_to_node`. Return None if the address is this router's own.
@@ -157,7 +153,7 @@ class Peers:
         password = client.password
         if client.user == DEFAULT:  # then `password` may be that of the nodes
             password = self._config.raw_bytes("requirepass") or password
-        connection, client_id = await self._log_in(address, client.user, password, True)
+        connection, client_id = await self._log_in(address, client.user, password)
         if not self.is_own(client_id):
             return connection
         self._own_addresses.add(address)
@@ -165,11 +161,11 @@ class Peers:
         return None
 
     async def _log_in(
-        self, address: Address, user: bytes, password: bytes, is_sentrio: bool
+        self, address: Address, user: bytes, password: bytes
     ) -> tuple[AsyncConnection, int]:
         """Return a connection, and its ID at the server."""
         connection = AsyncConnection(self._network, address, Credentials(), REPLY_TIMEOUT_SECONDS)
-        hello: list[Word] = ["HELLO", 2, "SETNAME", ROUTER_NAME, *(["PROXY"] if is_sentrio else [])]
+        hello: list[Word] = ["HELLO", 2, "SETNAME", ROUTER_NAME, "PROXY"]
         try:
             if user or password:
                 hello += ["AUTH", user or DEFAULT, password]

@@ -34,6 +34,10 @@ class ForeignNode(Unreachable):
     """The node belongs to another cluster than the router's."""
 
 
+class NotSentrio(Unreachable):
+    """The node runs Redis or Valkey."""
+
+
 class UpstreamProbe:
     """Asks the node at one address, and keeps ``target.silent_since_ns`` up to date.
 
@@ -125,7 +129,8 @@ class UpstreamProbe:
     async def identify(self) -> ServerInstance:
         """Return the server that is at the address now. Raises like :meth:`refresh`.
 
-        Returns UNKNOWN if the node is busy with a script and cannot be identified.
+        Also raises NotSentrio. Returns UNKNOWN if the node is busy with a script and cannot be
+        identified.
 
         A connection that was opened before this call, and is still open, leads to that server.
         Concurrent callers share one query.
@@ -149,12 +154,15 @@ class UpstreamProbe:
             nodes, about = await self._ask([["CLUSTER", "NODES"], ["INFO", "server"]])
             if any(isinstance(each, ErrorReply) and each.code == "BUSY" for each in (nodes, about)):
                 return UNKNOWN  # it answers nothing before SCRIPT KILL, which has to get through
-            own_pool = self._read_nodes(nodes).own
-            fields = parse_info(about)
-            self._process = ServerInstance(
-                fields.get("run_id", own_pool.id), "sentrio_version" in fields
-            )
-            self.target.is_sentrio = self._process.is_sentrio
+            own = self._read_nodes(nodes).own
+            fields = parse_info(about)  # empty if the router's user may not send INFO
+            if fields and "sentrio_version" not in fields:
+                raise NotSentrio(
+                    f"{self._address} does not run Sentrio, so requests for it are refused. A "
+                    "router works only with Sentrio nodes. Replace that node, or use cluster "
+                    "clients."
+                )
+            self._process = ServerInstance(fields.get("run_id", own.id))
         return self._process
 
     async def _ask(self, requests: Sequence[Sequence[str]]) -> list[Reply]:

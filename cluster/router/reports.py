@@ -26,9 +26,7 @@ AGGREGATES: Final = b"*%"
 INTEGER: Final = ord(":")
 DOUBLE: Final = ord(",")
 DEFAULT_LOG_COUNT: Final = 10
-DEFAULT_SLOT_COUNT: Final = 16
 MAX_LATENCY_SAMPLES: Final = 160  # of an event, as in one server
-MICROSECONDS: Final = 1_000_000
 # By field of MEMORY STATS: the dividend, the divisor and a factor.
 MEMORY_QUOTIENTS: Final = {
     b"dataset.percentage": (b"dataset.bytes", b"net", 100),
@@ -43,17 +41,10 @@ MEMORY_QUOTIENTS: Final = {
 def merge_slow_log(argv: list[bytes], parts: list[bytes]) -> bytes:
     """Merge SLOWLOG GET or COMMANDLOG GET, newest first.
 
-    An entry's ID becomes its Unix time in microseconds, which our nodes tell a router. Other nodes
-    tell only the second, so the rest is made from their own ID.
+    The nodes give a router each entry's Unix time in microseconds as its ID.
     """
-    entries = []
-    for number, part in enumerate(parts):
-        for item in read_items(part):
-            first, *rest = read_items(item)
-            time_us, second = read_number(first), read_number(rest[0])
-            if time_us < second * MICROSECONDS:
-                time_us = second * MICROSECONDS + (time_us * len(parts) + number) % MICROSECONDS
-            entries.append((time_us, write_items([write_number(time_us), *rest])))
+    items = [item for part in parts for item in read_items(part)]
+    entries = [(read_number(read_items(item)[0]), item) for item in items]
     count = int(argv[2]) if len(argv) > 2 else DEFAULT_LOG_COUNT
     entries.sort(reverse=True)
     return write_items([item for _, item in entries[: None if count < 0 else count]])
@@ -166,21 +157,6 @@ def merge_latency_history(parts: list[bytes]) -> bytes:
     samples = dict(sorted((read_number(at), read_number(ms)) for at, ms in map(read_items, items)))
     pairs = [write_items(list(map(write_number, sample))) for sample in samples.items()]
     return write_items(pairs[-MAX_LATENCY_SAMPLES:])
-
-
-def merge_slot_stats(argv: list[bytes], parts: list[bytes]) -> bytes:
-    """Merge CLUSTER SLOT-STATS in the order, and up to the limit, that the request asks for."""
-    words = [word.lower() for word in argv]
-    items = [item for part in parts for item in read_items(part)]
-    items.sort(key=lambda item: read_number(read_items(item)[0]))
-    if words[2] != b"orderby":
-        return write_items(items)
-    items.sort(
-        key=lambda item: read_number(read_pairs(read_items(item)[1])[words[3]]),
-        reverse=b"asc" not in words,
-    )
-    count = int(words[words.index(b"limit") + 1]) if b"limit" in words else DEFAULT_SLOT_COUNT
-    return write_items(items[:count])
 
 
 def merge_texts(masters: Sequence[str], parts: list[bytes]) -> bytes:

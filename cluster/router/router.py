@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import socket
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -25,7 +24,7 @@ from sentrio.cluster.router.keyless import add_keyless_handlers
 from sentrio.cluster.router.logins import Logins
 from sentrio.cluster.router.monitoring import Monitoring
 from sentrio.cluster.router.peers import Peers
-from sentrio.cluster.router.probe import LoginDenied
+from sentrio.cluster.router.probe import LoginDenied, NotSentrio
 from sentrio.cluster.router.recovery import Recoveries
 from sentrio.cluster.router.rights import Rights
 from sentrio.cluster.router.slow_reads import Claims
@@ -49,18 +48,12 @@ if TYPE_CHECKING:
 
     from sentrio.cluster.router.upstream import Request, Upstream
     from sentrio.node.client.address import Address
-    from sentrio.node.engine.guards import Guard
     from sentrio.node.engine.session import Session
     from sentrio.node.server.connection import Connection
     from sentrio.node.server.server import Server
     from sentrio.node.services.clients.connection import Connections
 
 READ_BYTES: Final = 4096
-SPLIT_SAFE: Final = "Reads and pops are split, and all others refused (router-split no)."
-SPLIT_ALL: Final = (
-    "They are split (router-split yes): clients can see a part of their changes, and after a "
-    "failure a part remains."
-)
 OPEN_STREAM: Final = [b"CLUSTER", b"COMPLETIONS", b"OPEN"]
 MIN_POOL_LIMIT: Final = 16  # shared pools allowed before unused ones are closed
 # Commands that the router executes, including their subcommands.
@@ -72,19 +65,8 @@ LOCAL: Final = frozenset(
 class Router(Component):
     """Serves the clients of a router."""
 
-    def __init__(
-        self,
-        server: Server,
-        seeds: Iterable[Address],
-        *,
-        connections: Connections | None = None,
-        route: Guard | None = None,
-    ) -> None:
-        """``seeds`` are the nodes from which the router discovers the cluster.
-
-        A standalone router passes ``connections``, and the nodes authenticate its clients. A node
-        passes ``route``, its guard for the clients at its other ports.
-        """
+    def __init__(self, server: Server, seeds: Iterable[Address], connections: Connections) -> None:
+        """``seeds`` are the nodes from which the router discovers the cluster."""
         super().__init__(server.engine)
         config = server.config
         self._hub = server.hub
@@ -106,7 +88,7 @@ class Router(Component):
         )
         self._claims = Claims(self.dispatcher)
         self.recoveries = Recoveries(self.dispatcher, self._wake)
-        auth_gate = None if connections is None else AuthGate(self.dispatcher, connections)
+        auth_gate = AuthGate(self.dispatcher, connections)
         self.discovery = Discovery(
             self.dispatcher,
             self._network,
@@ -115,15 +97,14 @@ class Router(Component):
             auth_gate,
         )
         self._peers = Peers(server, self.dispatcher, self.discovery)
-        self.guard = RouterGuard(self.dispatcher, self, LOCAL, route)
-        self.broadcasting = Broadcasting(self.guard, self._peers, self._start)
+        self.guard = RouterGuard(self.dispatcher, self, LOCAL)
+        self.broadcasting = Broadcasting(self.guard)
         self.broadcasting.reply_filters[b"config|resetstat"] = self._reset_statistics
-        if auth_gate is not None:
-            self.broadcasting.reply_filters[b"config|set"] = auth_gate.follow_password
+        self.broadcasting.reply_filters[b"config|set"] = auth_gate.follow_password
         add_keyless_handlers(self.guard, self.broadcasting)
         self.logins = Logins(self.guard, auth_gate)
         self.cross_slot = CrossSlotRequests(self.guard, self.broadcasting, self._start)
-        self.rights = None if auth_gate is None else Rights(server, self.guard, self.broadcasting)
+        self.rights = Rights(server, self.guard, self.broadcasting)
         self.transactions = TransactionRouter(self.guard, self.cross_slot, self.broadcasting)
         clients = ClusterClients(self.guard, self._peers, self._start)
         self.broadcasting.observers[b"acl|deluser"] = clients.disconnect_users
@@ -133,7 +114,7 @@ class Router(Component):
         self._subscriptions = Subscriptions(self.guard)
         self.waiting = BlockingRouter(self.guard, self.cross_slot, self._start)
         self._watchdog = Watchdog(self.dispatcher, self.discovery, self._start)
-        config.on_change(("router-order", "router-split", "router-timeout"), self._configure)
+        config.on_change(("router-order", "router-timeout"), self._configure)
         config.on_change(("masteruser", "masterauth", "requirepass"), self._log_in)
         self._configure()
         self._log_in()
@@ -142,7 +123,6 @@ class Router(Component):
         config = self.engine.config
         self.dispatcher.timeout_ns = config.integer("router-timeout") * 1_000_000
         self.guard.is_fully_ordered = config.text("router-order") == "full"
-        self.cross_slot.coordination.may_split = config.boolean("router-split")
 
     def _log_in(self) -> None:
         config = self.engine.config
@@ -151,16 +131,13 @@ class Router(Component):
         password = config.text("masterauth") or config.text("requirepass")
         self.discovery.log_in(Credentials(user, password))
         self.cross_slot.coordination.log_in(user.encode(), password.encode())
-        if self.rights is not None:
-            self.rights.log_in(user.encode(), password.encode())
+        self.rights.log_in(user.encode(), password.encode())
 
     def sections(self) -> Sequence[Section]:
-        own = [Section(ROUTER_SECTION, self._collect)]
-        return own if self.rights is None else [*own, Section("Stats", self.rights.log.collect)]
+        return [Section(ROUTER_SECTION, self._collect), Section("Stats", self.rights.log.collect)]
 
     def reset_statistics(self) -> None:
-        if self.rights is not None:
-            self.rights.log.reset_counts()
+        self.rights.log.reset_counts()
 
     def _collect(self) -> Fields:
         return [
@@ -189,8 +166,7 @@ class Router(Component):
         self._watchdog.tick(now_ns)
         self.waiting.tick(now_ns)
         self._claims.tick()
-        if self.rights is not None:
-            self.rights.tick(now_ns)
+        self.rights.tick(now_ns)
         self.cross_slot.coordination.tick(now_ns)
         links = [link for pool in self.dispatcher.pools for link in pool.upstreams.values()]
         for link in links:
@@ -262,26 +238,17 @@ class Router(Component):
         async with trio.open_nursery() as self._nursery:
             self._nursery.start_soon(self.discovery.run)
             self._start(self._peers.run)
-            self._nursery.start_soon(self._report_foreign_masters)
+            self._nursery.start_soon(self._identify_masters)
             while True:
                 await self._delayed.wait()
                 self._delayed = trio.Event()
                 while self._retry():  # noqa: ASYNC110 as many as there are
                     await trio.sleep(RETRY_DELAY_NS / 1e9)
 
-    async def _report_foreign_masters(self) -> None:
-        """Log at the start what becomes of requests for several slots, unless they are atomic."""
+    async def _identify_masters(self) -> None:
+        """Have masters that do not run Sentrio logged at the start, before a request meets them."""
         await self.discovery.known.wait()
-        for _, master in self.dispatcher.masters():
-            with contextlib.suppress(Unreachable):
-                process = await self.discovery.identify(master)
-                if process is not UNKNOWN and not process.is_sentrio:
-                    may_split = self.cross_slot.coordination.may_split
-                    self.engine.log.warning(
-                        f"The master {master} is not Sentrio's, so requests with keys in several "
-                        f"slots cannot be atomic. {SPLIT_ALL if may_split else SPLIT_SAFE}"
-                    )
-                    return
+        await self._peers.identify(master for _, master in self.dispatcher.masters())
 
     def _retry(self) -> bool:
         """Continue the recoveries, and resend what is due. Return whether anything is left."""
@@ -316,6 +283,8 @@ class Router(Component):
                     refusal = encode_error(BUSY.text)
         except LoginDenied:
             refusal = NO_ACCESS
+        except NotSentrio:
+            refusal = encode_error(refusals.NOT_A_SENTRIO_NODE % str(target).encode())
         except (Unreachable, OSError, MalformedReply, trio.BrokenResourceError, trio.TooSlowError):
             close()
             upstream.fail()
@@ -349,7 +318,7 @@ async def _handshake(stream: trio.abc.Stream, upstream: Upstream) -> bytes:
     connections for a dead node, and writes sent there could not be retried safely.
     """
     pool = upstream.pool
-    requests = pool.identity.handshake_requests(upstream.process)
+    requests = pool.identity.handshake_requests()
     setup = list(pool.setup_requests)
     if pool.prepare is not None:
         setup.append(await pool.prepare(upstream.target))
@@ -357,12 +326,12 @@ async def _handshake(stream: trio.abc.Stream, upstream: Upstream) -> bytes:
     is_plain = len(requests) == 1 and not setup and pool.identity.protocol == 2
     if is_anonymous and pool.dispatcher.engine.config.boolean("tls-cluster"):
         requests.insert(0, [b"RESET"])  # undoes an automatic login by the router's certificate
-    if pool.is_recorded and upstream.process.is_sentrio:
+    if pool.is_recorded and upstream.process is not UNKNOWN:
         replies = await _exchange(stream, upstream, [*requests, OPEN_STREAM, *setup])
         opened = replies.pop(len(requests))
         if opened in NULLS:
             upstream.is_outdated = True
-        elif opened[0] != ERROR:  # an older version does not know the command
+        elif opened[0] != ERROR:
             upstream.open_stream(read_text(opened), len(setup))
     else:
         replies = await _exchange(stream, upstream, requests + setup)

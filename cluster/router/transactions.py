@@ -20,7 +20,6 @@ from sentrio.cluster.machine.transactions.steps import (
     Plan,
     reply_with,
 )
-from sentrio.cluster.router.cross_slot.coordination import NOT_ATOMIC
 from sentrio.cluster.router.cross_slot.planner import is_script, lock_keys
 from sentrio.cluster.router.cursors import SCANS, ScanStep
 from sentrio.cluster.router.encoded import read_items, write_items
@@ -41,7 +40,7 @@ from sentrio.cluster.router.upstream import (
     RequestCallback,
     RequestGroup,
 )
-from sentrio.node.engine.command import ADMIN, NO_MANDATORY_KEYS, NOSCRIPT, READONLY, WRITE, Command
+from sentrio.node.engine.command import ADMIN, NO_MANDATORY_KEYS, NOSCRIPT, WRITE, Command
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import (
@@ -104,7 +103,7 @@ class TransactionRouter:
         """Watch keys over the client's own connections (WATCH)."""
         if client.session.transaction is not None:
             return None  # the engine refuses it
-        if not client.watched and not client.dedicated:
+        if not client.watched and client.tracker is None:
             if client.count:
                 return self._guard.wait_for_replies(client, command, argv)
             client.pool = self._guard.get_own_pool(client)
@@ -170,7 +169,7 @@ class TransactionRouter:
             self.end_watches(client)
             return Encoded(ABORTED + STALE_FUNCTION)
         for queued in queue:
-            error = find_error(self._guard, queued.command, queued.argv)
+            error = find_error(queued.command, queued.argv)
             if error is not None:
                 self.end_watches(client)
                 return Encoded(_explain_failure(encode_error(error.text)))
@@ -186,7 +185,7 @@ class TransactionRouter:
         if slot == MULTI_SLOT:
             plan = _TransactionPlan(self._cross_slot, client, queue)
             end = partial(self._end_plan, client, plan)
-            self._cross_slot.submit(client, plan.make, self._find_refusal(client, queue), end)
+            self._cross_slot.submit(client, plan.make, end)
         else:
             self._forward(client, queue, slot)
             _reset_watch_state(client)
@@ -219,17 +218,6 @@ class TransactionRouter:
         if _is_client(command) and (command.flags & ADMIN or command.name in self._guard.handlers):
             return True
         return command.name in NOT_QUEUED
-
-    def _find_refusal(self, client: Client, queue: list[QueuedCommand]) -> bytes:
-        """Return the error for a transaction if it cannot be atomic, or b"" if it is split then."""
-        for queued in queue:
-            if self._guard.find_slot(queued.command, queued.argv) == MULTI_SLOT:
-                if refusal := self._cross_slot.find_refusal(queued.command):
-                    return refusal
-        is_safe = not any(
-            each.command.access and not each.command.flags & READONLY for each in queue
-        )
-        return b"" if is_safe or self._cross_slot.coordination.may_split else NOT_ATOMIC
 
     def _end_plan(self, client: Client, plan: _TransactionPlan, wire: bytes) -> bytes:
         if plan.has_checked_watches:

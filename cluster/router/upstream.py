@@ -72,7 +72,6 @@ class UpstreamNode:
     - ``is_importing``: an ASK redirect named it, and it has not gained or lost a slot since.
     - ``silent_since_ns``: since when it has not answered probes; 0 while it answers.
     - ``broken_ns``: when a connection to it last broke, or it lost its last slot.
-    - ``is_sentrio``: it was one of our nodes when it was last identified.
     """
 
     __slots__ = (
@@ -84,7 +83,6 @@ class UpstreamNode:
         "is_importing",
         "silent_since_ns",
         "broken_ns",
-        "is_sentrio",
     )
 
     def __init__(self, host: str, port: int) -> None:
@@ -96,7 +94,6 @@ class UpstreamNode:
         self.is_importing = False
         self.silent_since_ns = 0
         self.broken_ns = 0
-        self.is_sentrio = False
 
     def __repr__(self) -> str:
         return f"{self.host}:{self.port}"
@@ -105,14 +102,13 @@ class UpstreamNode:
 class ServerInstance:
     """The server behind a connection. ``run_id`` changes with each of its restarts."""
 
-    __slots__ = ("run_id", "is_sentrio")
+    __slots__ = ("run_id",)
 
-    def __init__(self, run_id: str, is_sentrio: bool) -> None:
+    def __init__(self, run_id: str) -> None:
         self.run_id = run_id
-        self.is_sentrio = is_sentrio
 
 
-UNKNOWN: Final = ServerInstance("", False)
+UNKNOWN: Final = ServerInstance("")
 
 
 class Sender(Promises):
@@ -374,18 +370,17 @@ class Identity:
     def key(self) -> tuple[bytes, bytes, int, int]:
         return self.user, self.password, self.protocol, self.db
 
-    def make_hello(self, process: ServerInstance) -> list[bytes]:
-        """Return HELLO, which also lets a stopped connection to one of our nodes continue."""
-        hello = [b"HELLO", b"%d" % self.protocol, b"SETNAME", ROUTER_NAME]
-        return [*hello, b"PROXY"] if process.is_sentrio else hello
+    def make_hello(self) -> list[bytes]:
+        """Return HELLO, which also lets a stopped connection continue."""
+        return [b"HELLO", b"%d" % self.protocol, b"SETNAME", ROUTER_NAME, b"PROXY"]
 
-    def handshake_requests(self, process: ServerInstance) -> list[list[bytes]]:
+    def handshake_requests(self) -> list[list[bytes]]:
         """Return the requests that begin a connection."""
         requests: list[list[bytes]] = []
         if self.user or self.password:
             # With the name, AUTH still succeeds after the nodes' password has been removed.
             requests.append([b"AUTH", self.user or b"default", self.password])
-        requests.append(self.make_hello(process))
+        requests.append(self.make_hello())
         if self.db:
             requests.append([b"SELECT", b"%d" % self.db])
         return requests
@@ -745,7 +740,7 @@ class Upstream:
             pass
         except (OSError, MalformedReply):
             self.fail()
-        except Exception:  # a bug must not end the server, which may be a node with data
+        except Exception:  # a bug must not end the server
             self.dispatcher.report_bug()
             self.fail()
         if self.dispatcher.to_flush:

@@ -206,8 +206,7 @@ def _describe_failover(result: Result) -> Iterator[Block]:
     yield f"""
         Over all kills, Sentrio lost {sum(row.ours for row in lost):.0f} acknowledged writes, and
         Redis {sum(row.theirs or 0 for row in lost):.0f}. A plain client behind the router, which
-        never retries, waited {_ours(wait)} at most and got {_ours(errors)} errors. With Redis
-        Cluster behind the same router, it waited {_theirs(wait)} and got {_theirs(errors)}."""
+        never retries, waited {_ours(wait)} at most and got {_ours(errors)} errors."""
 
 
 def _describe_sync_replication(result: Result) -> Iterator[Block]:
@@ -227,14 +226,13 @@ def _describe_sync_replication(result: Result) -> Iterator[Block]:
 def _describe_router(result: Result) -> Iterator[Block]:
     routes, proxies = result["Routed and direct"], result["Processor time of the proxy"]
     latency, rate = routes["GET, 1 client: latency"], routes["GET, 50 clients"]
-    (transaction,), (read,) = result["Transactions"].rows, result["Reads across shards"].rows
+    (transaction,) = result["Transactions"].rows
     yield f"""
         The [router](reference/router.md) is optional: it presents a cluster as one server, at the
         price of a second hop. A single client's GET takes {_ours(latency)} through it, and
         {_theirs(latency)} directly. With 50 clients, the rate is {rate.ratio:.0%} of the direct
         one. Transactions across two shards run at {transaction.ratio:.0%} of the rate of those in
-        one slot, and an atomic MGET across shards at {read.ratio:.0%} of the rate of one that is
-        merely split."""
+        one slot."""
     yield _chart("router", "Processor time of the proxy per request (lower is better)", proxies)
 
 

@@ -34,8 +34,6 @@ class Users:
         self.all_channels = False  # new users may use all channels (acl-pubsub-default)
         # Called when a user lacks a right, with the context: toplevel, multi, lua or module.
         self.on_denial: list[Callable[[Session, Denial, bytes], None]] = []
-        # Called when a client has logged in with a password, with the user's name and the password.
-        self.on_login: list[Callable[[Session, bytes, bytes], None]] = []
 
     def check(
         self, session: Session, command: Command, argv: list[bytes], context: bytes

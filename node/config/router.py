@@ -3,9 +3,8 @@
 from typing import Final
 
 from sentrio.node.config.checks import check_nodes
-from sentrio.node.config.directive import Bool, Directive, Enum, Integer, Text
+from sentrio.node.config.directive import Directive, Enum, Integer, Text
 from sentrio.node.config.syntax import INT64_MAX
-from sentrio.node.protocol.ports import MAX_PORT
 
 ROUTER: Final[list[Directive]] = [
     Text(
@@ -16,21 +15,6 @@ ROUTER: Final[list[Directive]] = [
         mutable=False,
         absent_if_empty=True,
         check=check_nodes,
-    ),
-    Integer(
-        "router-port",
-        0,
-        0,
-        MAX_PORT,
-        "An extra port on a cluster node that serves the whole cluster as if it were one server; "
-        "0 for none. If `port` is 0, clients need TLS there.",
-        mutable=False,
-    ),
-    Bool(
-        "router-split",
-        False,
-        "Split a cross-slot write by slot when Redis or Valkey nodes make it impossible to run "
-        "atomically. Otherwise it gets CROSSSLOT.",
     ),
     Enum(
         "router-order",
@@ -54,6 +38,5 @@ SECTIONS: Final[list[tuple[str, list[Directive]]]] = [("Router", ROUTER)]
 
 
 def concerns_routing(name: str) -> bool:
-    """Return whether a directive says how requests are routed, at `router-port` or at a router."""
-    name = name.lower()
-    return name.startswith("router-") and name != "router-port"
+    """Return whether a directive says how a router handles requests."""
+    return name.lower().startswith("router-")

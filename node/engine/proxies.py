@@ -82,7 +82,7 @@ def is_shared(session: Session) -> bool:
 def serves_router(session: Session) -> bool:
     """Return whether a session executes requests of a router's clients, also within a script."""
     client = session.caller or session
-    return client.is_proxy or client.is_routed or client.info.name == ROUTER_NAME
+    return client.is_proxy or client.info.name == ROUTER_NAME
 
 
 def adapt_cluster_error(session: Session, text: bytes) -> bytes:

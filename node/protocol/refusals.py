@@ -166,6 +166,14 @@ ROUTER_LOGIN_DENIED: Final = (
     b"REFUSED The nodes do not accept the router's own login, see its log. Give it their password "
     b"with requirepass, or a user with masteruser and masterauth."
 )
+NOT_A_SENTRIO_NODE: Final = (
+    b"REFUSED The node %b does not run Sentrio, and a router works only with Sentrio nodes. "
+    b"Replace that node, or use a cluster client at the nodes' own ports."
+)
+ROUTER_LACKS_RIGHTS: Final = (
+    b"REFUSED The request needs a transaction over several slots, which the router's own user may "
+    b"not run. Give its masteruser all rights: ~* &* +@all. The node has replied: %b"
+)
 RULES_UNREADABLE: Final = (
     b"REFUSED The router cannot read this user's rights. Give its masteruser +acl|getuser. The "
     b"node has replied: %b"
@@ -180,7 +188,7 @@ ROUTER_LACKS_DATABASE: Final = (
 )
 NODES_LACK_DATABASES: Final = (
     b"REFUSED SELECT is not allowed in cluster mode. The nodes have one database: start them with "
-    b"cluster-databases 16, which Redis lacks."
+    b"cluster-databases 16."
 )
 CONCERNS_ONE_NODE: Final = (
     b"REFUSED '%b' concerns one node, and a router does not pass it on. Send it to the node's own "
@@ -198,16 +206,8 @@ CANNOT_SHARE_SETTING: Final = (
     b"REFUSED The node cannot pass this change on, because it has no password by which the others "
     b"would know it. Give all nodes the same masterauth."
 )
-PAUSE_ALL_AT_NODE: Final = (
-    b"REFUSED CLIENT PAUSE ALL at a router-port would pause the node for its sentinels, too. Use "
-    b"CLIENT PAUSE with WRITE, or `sentrio router`."
-)
 TRACKING_NEEDS_RESP3: Final = (
     b"REFUSED Client tracking can be enabled only in RESP3 mode or when REDIRECT is used"
-)
-UNKNOWN_PATTERNS: Final = (
-    b"REFUSED Several masters have patterns, and those of Redis and Valkey do not tell which. Send "
-    b"PUBSUB NUMPAT to each node's own port."
 )
 RESERVED_NAME: Final = (
     b"REFUSED This client name is reserved for the connections of routers and sentinels, which "

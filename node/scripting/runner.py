@@ -245,7 +245,7 @@ class Runner:
         reply: Reply = result
         if type(result) is tuple:
             reply = self._fail(caller, explain_failure(script, result), result[1])
-        if type(reply) is Error and caller.is_proxy and not (caller.is_routed or caller.in_exec):
+        if type(reply) is Error and caller.is_proxy and not caller.in_exec:
             if run.written or reply.text.startswith(EXECUTED):
                 return Error(EXECUTED + reply.text)
         return reply

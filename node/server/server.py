@@ -303,16 +303,10 @@ class Server:
         found = self.listen_on_port(port, "tcp") if port else []
         self.ports = [port] if found else []
         port = self.config.integer("tls-port")
-        router_port = self.config.integer("router-port")
-        encrypted: list[socket.socket] = []
         try:
-            if port:
-                encrypted = self.listen_on_port(port, "tls")
-            if router_port:
-                routed = self.listen_on_port(router_port, "router")
-                (found if self.ports else encrypted).extend(routed)
+            encrypted = self.listen_on_port(port, "tls") if port else []
         except CannotListen:
-            for listener in found + encrypted:
+            for listener in found:
                 listener.close()
             raise
         self.tls_ports = [port] if encrypted else []

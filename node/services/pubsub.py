@@ -279,8 +279,6 @@ class PubSub(Component):
 
     def session_reset(self, session: Session) -> None:
         """Unsubscribe the client from everything, without notifying it."""
-        if session.is_routed:
-            return  # a routed client's subscriptions are held by other servers
         for channel in list(session.subscriptions.channels):
             self.unsubscribe(session, channel)
         for text in list(session.subscriptions.patterns):

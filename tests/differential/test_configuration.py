@@ -38,7 +38,7 @@ OWN = {
     *("metrics-port", "metrics-bind"),
     *("cluster-announce-for", "cluster-transaction-max-bytes"),
     *("cluster-secret", "cluster-previous-secret", "cluster-secret-optional"),
-    *("cluster", "router-port", "router-timeout", "router-split", "router-order"),
+    *("cluster", "router-timeout", "router-order"),
     "router-patience",  # retired: ok
     *("sync-replication", "min-sync-replicas", "sync-eligible", "sync-replica-timeout"),
     *("sync-sentinels", "sync-sentinel-user", "sync-sentinel-pass"),

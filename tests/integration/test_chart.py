@@ -25,7 +25,7 @@ EVERYTHING: Final = {
     "image": {"pullSecrets": ["registry"]},
     "nodes": {"storage": {"className": "fast"}},
     "sentinels": {"count": 5},
-    "routers": {"count": 0, "service": {"type": "LoadBalancer", "annotations": {"a": "b"}}},
+    "routers": {"count": 1, "service": {"type": "LoadBalancer", "annotations": {"a": "b"}}},
     "tls": {"enabled": True},
     "outside": {"enabled": True},
     "serviceMonitor": {"enabled": True, "labels": {"release": "prometheus"}},

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.testing import ClusterNode, SentinelProcess, ServerProcess, free_port, wait_until
+from sentrio.testing import ClusterNode, SentinelProcess, ServerProcess, wait_until
 from tests.clusters import TOOL_DIRECTIVES, run_tool
 from tests.conftest import StartServer, require_newest, require_valkey
 from tests.replicas import digest, wait_for_equality, wait_for_link
@@ -62,7 +62,6 @@ def test_the_nodes_of_a_cluster(tmp_path: Path) -> None:
             )
             for name in ("master.conf", "replica.conf")
         ]
-        master.directives += ["--router-port", str(free_port())]
         for node in nodes:
             stack.enter_context(node)
         call(master, "CLUSTER", "ADDSLOTSRANGE", 0, 16383)

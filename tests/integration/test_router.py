@@ -10,9 +10,8 @@ from functools import partial
 import pytest
 
 from sentrio.node.protocol.slots import key_slot
-from sentrio.testing import Cluster, RouterProcess, free_port, wait_until
+from sentrio.testing import Cluster, wait_until
 from tests.clusters import OURS, count_blocked, make_cluster
-from tests.servers import node_command
 from tests.wire import (
     NULL,
     NULL_ARRAY,
@@ -43,28 +42,15 @@ KEYS = [b"key:%d" % number for number in range(50)]
 
 
 @pytest.fixture(scope="module")
-def port() -> int:
-    """Return the port of a node at which it is a router."""
-    return free_port()
-
-
-@pytest.fixture(scope="module")
-def cluster(port: int) -> Iterator[Cluster]:
-    with make_cluster([OURS] * 2) as formed:
-        formed.add(node_command(), "--router-port", str(port))
+def cluster() -> Iterator[Cluster]:
+    with make_cluster([OURS] * 3) as formed:
         yield formed.form(3)
 
 
 @pytest.fixture(scope="module")
-def process(cluster: Cluster) -> Iterator[RouterProcess]:
-    with RouterProcess(cluster.nodes) as running:
-        yield running
-
-
-@pytest.fixture(params=["process", "port of a node"])
-def router(request: pytest.FixtureRequest, process: RouterProcess, port: int) -> int:
-    """Return the port of each of the two kinds of routers."""
-    return process.port if request.param == "process" else port
+def router(cluster: Cluster) -> int:
+    """Return the router's port."""
+    return cluster.router.port
 
 
 @pytest.fixture

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import ExitStack
 
 import pytest
 
 from sentrio.cluster.router.directives import refuse_ignored
 from sentrio.node.config import ConfigFileError, make_config
-from sentrio.testing import Cluster, ClusterNode, RouterProcess, free_port, wait_until
+from sentrio.testing import Cluster, RouterProcess, free_port
 from tests.certificates import Certificates
 from tests.clusters import OURS, make_cluster
 from tests.servers import node_command
@@ -19,18 +18,9 @@ PASSWORD = "secret"
 
 
 @pytest.fixture(scope="module")
-def ports() -> tuple[int, int]:
-    """Return the ports of a router and of a node that is one."""
-    return free_port(), free_port()
-
-
-@pytest.fixture(scope="module")
-def cluster(ports: tuple[int, int]) -> Iterator[Cluster]:
+def cluster() -> Iterator[Cluster]:
     """Two masters, the first of which has a replica. All need a password."""
-    with make_cluster(()) as formed:
-        formed.add(node_command(), "--router-port", str(ports[1]))
-        formed.add(node_command())
-        formed.add(node_command())
+    with make_cluster([OURS] * 3) as formed:
         formed.form(2, {2: 0})
         for node in formed.nodes:
             with Client(node) as client:
@@ -41,14 +31,9 @@ def cluster(ports: tuple[int, int]) -> Iterator[Cluster]:
 
 
 @pytest.fixture(scope="module")
-def process(cluster: Cluster) -> Iterator[int]:
+def router(cluster: Cluster) -> Iterator[int]:
     with RouterProcess(cluster.nodes, "--masterauth", PASSWORD) as running:
         yield running.port
-
-
-@pytest.fixture(params=["process", "port of a node"])
-def router(request: pytest.FixtureRequest, process: int, ports: tuple[int, int]) -> int:
-    return process if request.param == "process" else ports[1]
 
 
 def fails(reply: Reply, code: bytes) -> bool:
@@ -96,8 +81,8 @@ def log_in(client: Client, name: str, *rules: str) -> None:
     assert client("AUTH", name, "pw") == OK
 
 
-def test_a_deleted_user_gets_no_rights(cluster: Cluster, process: int) -> None:
-    with Client(process) as admin, Client(process) as client:
+def test_a_deleted_user_gets_no_rights(cluster: Cluster, router: int) -> None:
+    with Client(router) as admin, Client(router) as client:
         log_in(client, "gone", "+get")
         assert admin("AUTH", PASSWORD) == OK
         assert fails(client("CLIENT", "LIST"), b"NOPERM")
@@ -118,10 +103,10 @@ def test_a_transaction_needs_the_right_to_multi(router: int) -> None:
 
 @pytest.mark.parametrize("revoked", ["-multi", "resetkeys (+@all ~a*) (+@all ~b*)"])
 def test_a_right_that_is_revoked_before_exec_aborts_the_transaction(
-    process: int, revoked: str
+    router: int, revoked: str
 ) -> None:
     keys = ("a:queued", "a:queued" if revoked == "-multi" else "b:queued")
-    with Client(process) as admin, Client(process) as client:
+    with Client(router) as admin, Client(router) as client:
         assert admin("AUTH", PASSWORD) == OK
         log_in(client, "demoted", "+@all")
         assert client("MULTI") == OK
@@ -131,8 +116,8 @@ def test_a_right_that_is_revoked_before_exec_aborts_the_transaction(
         assert admin("EXISTS", *keys) == 0
 
 
-def test_flushing_the_scripts_of_the_router_needs_authentication(process: int) -> None:
-    with Client(process) as client, Client(process) as anonymous:
+def test_flushing_the_scripts_of_the_router_needs_authentication(router: int) -> None:
+    with Client(router) as client, Client(router) as anonymous:
         log_in(client, "scripter", "+@all", "-script|show")  # so the nodes do not tell the text
         digest = client("SCRIPT", "LOAD", "return 7")
         assert isinstance(digest, bytes)
@@ -248,27 +233,6 @@ def test_clients_are_not_the_user_of_the_routers_certificate(secure_router: Rout
         assert client("MSET", "a", 1, "b", 2) == OK
 
 
-def test_the_user_of_a_certificate_needs_a_password(certificates: Certificates) -> None:
-    """Otherwise other nodes would execute its requests as the default user."""
-    port, tls_port = free_port(), free_port()
-    words = ("--tls-cluster", "yes", "--tls-auth-clients-user", "CN", "--router-port", str(port))
-    # With a plain port, the router-port would be plain, too.
-    directives = (*certificates.directives(tls_port), *words, "--port", "0")
-    with ExitStack() as stack:
-        node = ClusterNode(node_command(), *directives, name="node")
-        stack.callback(node.stop)
-        node.launch()
-        wait_until(lambda: "Ready to accept" in node.log, "the start")
-        with connect_securely(certificates, tls_port) as admin:
-            assert admin("CLUSTER", "ADDSLOTSRANGE", 0, 16383) == OK
-            assert admin("ACL", "SETUSER", "client", "on", ">pw", "~*", "+@all") == OK
-        with connect_securely(certificates, port) as client:
-            for request in ("ACL WHOAMI", "SCRIPT KILL", "MULTI"):
-                assert fails(client(*request.split()), b"NOAUTH This client is the user 'client'")
-            assert client("AUTH", "client", "pw") == OK
-            assert client("ACL", "WHOAMI") == b"client"
-
-
 def test_requests_are_those_of_the_user_that_hello_has_accepted(router: int) -> None:
     with Client(router) as client:
         assert not isinstance(client("HELLO", 2, "PROXY", "AUTH", "bob", "pw"), Error)
@@ -318,8 +282,8 @@ def test_a_router_without_the_password_says_so(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("start", [b"*2\r\n$4\r\nECHO\r\n$1000000\r\n", b"AUTH wrong\r\n*1000\r\n"])
-def test_a_client_cannot_send_much_before_its_login(process: int, start: bytes) -> None:
-    with Client(process) as client:
+def test_a_client_cannot_send_much_before_its_login(router: int, start: bytes) -> None:
+    with Client(router) as client:
         assert fails(client("GET", "a"), b"NOAUTH")
         client.send_raw(start)
         assert b"Protocol error: unauthenticated" in client.read_rest()

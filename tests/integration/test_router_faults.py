@@ -15,28 +15,19 @@ from sentrio.testing import (
     Cluster,
     ClusterNode,
     RouterProcess,
-    free_port,
     scale_timeout,
     wait_until,
 )
 from tests.clusters import OURS, count_blocked, make_cluster, run_tool
 from tests.plain_clients import Crowd, Execute, use_redis_cli, use_redis_py
-from tests.servers import node_command
 from tests.suites import long
 from tests.wire import OK, Client, Error, call, encode, info
 
 
 @pytest.fixture(scope="module")
-def port() -> int:
-    """Return the port at which the last node is a router."""
-    return free_port()
-
-
-@pytest.fixture(scope="module")
-def cluster(port: int) -> Iterator[Cluster]:
+def cluster() -> Iterator[Cluster]:
     """Three masters with a replica each."""
-    with make_cluster([OURS] * 5) as formed:
-        formed.add(node_command(), "--router-port", str(port), "--router-timeout", "60000")
+    with make_cluster([OURS] * 6) as formed:
         yield formed.form(3, {3: 0, 4: 1, 5: 2})
 
 
@@ -103,23 +94,6 @@ def test_a_killed_master_costs_only_the_writes_in_flight(
     with Crowd(router.port, use) as crowd:
         for _ in range(2):
             kill_and_restart(cluster, list_masters(cluster)[0], crowd)
-
-
-def test_the_port_of_a_node_outlasts_moves_and_kills(cluster: Cluster, port: int) -> None:
-    """The node itself is a replica, a master that gives and takes slots, and a replica again."""
-    host = cluster.nodes[-1]
-    with Crowd(port) as crowd:
-        if not host.is_master:
-            promote(cluster, host)
-            crowd.go_on()
-        other = next(node for node in list_masters(cluster) if node is not host)
-        for source, target, how in ((host, other, []), (other, host, ["--key-by-key"])):
-            move_slots(source, target, *how)
-            crowd.go_on()
-        promote(cluster, find_replica(cluster, host))
-        crowd.go_on()
-        assert crowd.uncertain == 0
-        kill_and_restart(cluster, other, crowd)
 
 
 def test_requests_for_all_masters_follow_a_failover(
@@ -270,14 +244,13 @@ def test_a_frozen_master_is_left(cluster: Cluster, router: RouterProcess) -> Non
 
 def test_requests_wait_for_a_master_for_a_limited_time() -> None:
     """Kill a master without a replica. Only the router with a short timeout gives up."""
-    port = free_port()
-    with make_cluster([OURS] * 2, directives=("--cluster-require-full-coverage", "no")) as cluster:
-        cluster.add(node_command(), "--router-port", str(port), "--router-timeout", "600000")
+    with make_cluster([OURS] * 3, directives=("--cluster-require-full-coverage", "no")) as cluster:
         cluster.form(3)
         with (
             RouterProcess(cluster.nodes, "--router-timeout", "1000") as router,
             Client(router) as failing,
-            Client(port) as waiting,
+            RouterProcess(cluster.nodes, "--router-timeout", "600000") as other,
+            Client(other) as waiting,
         ):
             victim = cluster.owner_of(key_slot(b"b"))
             assert victim is not cluster.owner_of(key_slot(b"a"))

@@ -4,12 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-import pytest
-
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import RouterProcess
-from tests.clusters import OURS, REAL, make_cluster
-from tests.conftest import require_oracle
+from tests.clusters import OURS, make_cluster
 from tests.wire import OK, Client, call
 
 SLOT = key_slot(b"t")
@@ -25,10 +22,9 @@ def scan_all(client: Client) -> set[bytes]:
             return found
 
 
-@pytest.mark.parametrize("kind", [OURS, REAL])
-def test_commands_for_all_keys_include_it(kind: str) -> None:
+def test_commands_for_all_keys_include_it() -> None:
     directives = ("--cluster-allow-replica-migration", "no")
-    with make_cluster([kind] * 2, require_oracle(), directives) as cluster:
+    with make_cluster([OURS] * 2, directives=directives) as cluster:
         source, target = cluster.form(1).nodes
         with RouterProcess([source]) as router, Client(router) as client:
             assert client("SET", "{t}moved", 1) == OK
@@ -45,9 +41,9 @@ def test_commands_for_all_keys_include_it(kind: str) -> None:
             assert client("RANDOMKEY") in (b"{t}left", b"{t}moved")
 
             # A transaction cannot lock a master without slots, and so waits for the move.
-            if kind == OURS:  # a script in the router does not ask first who the masters are
-                lock = ("CLUSTER", "TRANSACTION_RO", "id", "TRY", "16384", "", "RELEASE", "")
-                assert source.call(*lock)[0] == "UNAVAILABLE"
+            # A script in the router does not ask first who the masters are.
+            lock = ("CLUSTER", "TRANSACTION_RO", "id", "TRY", "16384", "", "RELEASE", "")
+            assert source.call(*lock)[0] == "UNAVAILABLE"
             client.send("FLUSHALL")
             cluster.wait_until(lambda: router.info()["router_transaction_retries"] != "0")
             for node in (target, source):

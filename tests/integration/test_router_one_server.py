@@ -12,28 +12,20 @@ from typing import Any
 import pytest
 import redis
 
-from sentrio.testing import Cluster, RouterProcess, ServerProcess, free_port, wait_until
+from sentrio.testing import Cluster, RouterProcess, ServerProcess, wait_until
 from tests.clusters import OURS, REAL, make_cluster, run_tool
 from tests.conftest import require_oracle
 from tests.integration.test_top import read_json
 from tests.servers import node_command
-from tests.wire import OK, PONG, Client, Double, Error, Map, Push, Reply, Simple, Verbatim
+from tests.wire import OK, PONG, Client, Double, Error, Map, Push, Reply, Simple
 
 KEYS = ("b", "c", "a")  # one for each of three masters, in their order
 
 
 @pytest.fixture(scope="module")
-def port() -> int:
-    """Return the port of a node at which it is a router."""
-    return free_port()
-
-
-@pytest.fixture(scope="module")
-def cluster(port: int) -> Iterator[Cluster]:
-    """Three masters, the last of which is a router too, and a replica of the first."""
-    with make_cluster([OURS] * 2, directives=("--cluster-databases", "16")) as group:
-        group.add(node_command(), "--router-port", str(port))
-        group.add(node_command())
+def cluster() -> Iterator[Cluster]:
+    """Three masters, and a replica of the first."""
+    with make_cluster([OURS] * 4, directives=("--cluster-databases", "16")) as group:
         yield group.form(3, {3: 0})
 
 
@@ -42,8 +34,8 @@ def other_router(cluster: Cluster) -> Iterator[RouterProcess]:
     with RouterProcess(cluster.nodes) as router:
         assert cluster.router.call("DBSIZE") >= 0
         wait_until(
-            lambda: all(len(node.call("CLUSTER", "ROUTERS")) == 3 for node in cluster.nodes),
-            "three routers",
+            lambda: all(len(node.call("CLUSTER", "ROUTERS")) == 2 for node in cluster.nodes),
+            "two routers",
         )
         yield router
 
@@ -88,7 +80,7 @@ def describe_shape(reply: Reply) -> Any:
 # Databases.
 
 
-def test_other_databases_follow_their_slots(cluster: Cluster, client: Client, port: int) -> None:
+def test_other_databases_follow_their_slots(cluster: Cluster, client: Client) -> None:
     assert client("SET", "b", 1) == OK
     assert client("MOVE", "b", 15) == 1
     assert client("SELECT", 15) == OK
@@ -98,9 +90,6 @@ def test_other_databases_follow_their_slots(cluster: Cluster, client: Client, po
     cluster.reshard(slot, to=cluster[1])
     try:
         assert client("GET", "b") == b"1"
-        with Client(port) as at_node:
-            assert at_node("SELECT", 15) == OK
-            assert at_node("CLUSTER", "COUNTKEYSINSLOT", slot) == 1
         assert list(cluster.router.info("keyspace")) == ["db3", "db15"]
         nodes = run_tool("check", cluster[0].endpoint, "--json").document["nodes"]
         assert [node["keys"] for node in nodes if node["id"] == cluster[1].id] == [2]
@@ -120,17 +109,11 @@ def test_swapdb_names_its_remedy_everywhere(client: Client) -> None:
 @pytest.mark.parametrize(
     "words", ["DBSIZE", "FLUSHDB", "RANDOMKEY", "KEYS *", "KEYS *{a}", "SCAN 0", "KEYS {b}*"]
 )
-def test_a_script_at_a_node_does_not_take_a_shard_for_all(
-    client: Client, port: int, words: str
-) -> None:
+def test_a_script_at_a_node_does_not_take_a_shard_for_all(client: Client, words: str) -> None:
     script = "return redis.call(unpack(ARGV))"
     client("MSET", "{a}1", 1, "{b}1", 1, "{b}{a}", 1)
-    with Client(port) as at_node:
-        for each in (client, at_node):
-            assert b"Call it without keys" in get_error(
-                each("EVAL", script, 1, "{a}", *words.split())
-            )
-            assert each("EVAL", script, 1, "{a}", "KEYS", "{a}*") == [b"{a}1"]
+    assert b"Call it without keys" in get_error(client("EVAL", script, 1, "{a}", *words.split()))
+    assert client("EVAL", script, 1, "{a}", "KEYS", "{a}*") == [b"{a}1"]
     assert client("EVAL", script, 0, "DBSIZE") == 3
 
 
@@ -152,17 +135,6 @@ def test_a_script_that_fails_like_a_node_is_executed_once(client: Client, text: 
     assert client("GET", "{a}") == b"2"
 
 
-def test_a_replica_routes_transactions() -> None:
-    port = free_port()
-    with make_cluster([OURS]) as group:
-        group.add(node_command(), "--router-port", str(port))
-        group.form(1, {1: 0})
-        with Client(port) as client:
-            replies = client.pipeline([[b"MULTI"], [b"INCR", b"a"], [b"INCR", b"b"], [b"EXEC"]])
-            assert replies[-1] == [1, 1]
-            assert "b'role', b'master'" in repr(client("HELLO"))
-
-
 @pytest.mark.parametrize("words", ["CLUSTER INFO", "CLUSTER SLOTS", "ASKING", "READONLY"])
 def test_commands_of_cluster_clients_name_their_remedy(client: Client, words: str) -> None:
     assert re.match(
@@ -174,15 +146,13 @@ def test_commands_of_cluster_clients_name_their_remedy(client: Client, words: st
     assert get_error(client("EXEC")).startswith(b"EXECABORT")
 
 
-def test_config_set_does_not_pretend_to_configure_the_router(client: Client, port: int) -> None:
+def test_config_set_does_not_pretend_to_configure_the_router(client: Client) -> None:
     words = ("CONFIG", "SET", "maxmemory-samples", "9", "Router-Order", "full")
     assert b"Restart the router" in get_error(client(*words))
     client("MULTI")
     client(*words)
     assert re.match(rb"EXECABORT.*Restart the router", get_error(client("EXEC")))
     assert client("CONFIG", "GET", "maxmemory-samples") == [b"maxmemory-samples", b"5"]
-    with Client(port) as at_node:  # where the directive has an effect
-        assert at_node("CONFIG", "SET", "router-order", "key") == OK
 
 
 def test_import_backup_and_top_know_other_databases(
@@ -299,18 +269,14 @@ def test_an_error_code_keeps_its_bytes(client: Client) -> None:
 # Clients.
 
 
-@pytest.mark.parametrize("is_node", [False, True])
-def test_clients_of_all_routers_and_nodes(
-    cluster: Cluster, other_router: RouterProcess, port: int, is_node: bool
-) -> None:
+def test_clients_of_all_routers_and_nodes(cluster: Cluster, other_router: RouterProcess) -> None:
     with (
-        Client(port if is_node else cluster.router) as admin,
+        Client(cluster.router) as admin,
         Client(cluster.router) as first,
         Client(other_router) as second,
-        Client(port) as third,
         Client(cluster[0]) as direct,
     ):
-        apps = (first, second, third, direct)
+        apps = (first, second, direct)
         for app in apps:
             assert app("SET", "b", 1) == OK
 
@@ -327,7 +293,7 @@ def test_clients_of_all_routers_and_nodes(
         addresses = {get_address(each) for each in (admin, *apps)}
         wait_until(lambda: list_ids().keys() == addresses, "only the applications")
         ids = list_ids()
-        assert [ids[get_address(app)] for app in apps[:3]] == [a("CLIENT", "ID") for a in apps[:3]]
+        assert [ids[get_address(app)] for app in apps[:2]] == [a("CLIENT", "ID") for a in apps[:2]]
         for app in apps:
             number = ids[get_address(app)]
             assert list_ids("ID", number) == {get_address(app): number}
@@ -341,15 +307,14 @@ def test_clients_of_all_routers_and_nodes(
         assert admin("SET", "b", 1) == OK
         links = list_links("set")
         killed: Any = admin("CLIENT", "KILL", "TYPE", "normal")
-        assert killed >= 2
+        assert killed >= 1
         assert admin("CLIENT", "KILL", "TYPE", "replica") == 0
         assert list_links("") >= links != set()
-        assert [app.read_rest() for app in apps] == [b""] * 4
+        assert [app.read_rest() for app in apps] == [b""] * 3
 
 
-@pytest.mark.parametrize("is_node", [False, True])
-def test_no_application_hides_behind_a_name(cluster: Cluster, port: int, is_node: bool) -> None:
-    with Client(port if is_node else cluster.router) as app:
+def test_no_application_hides_behind_a_name(cluster: Cluster) -> None:
+    with Client(cluster.router) as app:
         for name in ("sentrio-router", "sentinel-0123abcd-cmd"):
             assert b"another name" in get_error(app("CLIENT", "SETNAME", name))
             assert b"another name" in get_error(app("HELLO", 2, "SETNAME", name))
@@ -443,13 +408,12 @@ def test_monitor_shows_what_one_server_shows(
     assert seen[0] == seen[1]
 
 
-@pytest.mark.parametrize("is_node", [False, True])
 def test_monitor_has_scripts_and_cluster_clients(
-    cluster: Cluster, other_router: RouterProcess, port: int, is_node: bool
+    cluster: Cluster, other_router: RouterProcess
 ) -> None:
     with (
-        Client(port if is_node else cluster.router) as monitor,
-        Client(port) as app,
+        Client(cluster.router) as monitor,
+        Client(other_router) as app,
         Client(cluster[0]) as direct,
     ):
         assert monitor("MONITOR") == OK
@@ -593,24 +557,14 @@ def test_settings_reach_nodes_that_were_down_or_join(pair: Cluster) -> None:
     assert master.call("ACL", "USERS") == ["app", "default"]
 
 
-def test_with_nodes_of_redis() -> None:
+def test_requests_for_a_master_that_runs_redis_are_refused() -> None:
     with make_cluster([OURS, REAL], require_oracle()) as cluster:
-        router = cluster.form(2).router
-        with Client(router, 3) as client, Client(router) as monitor, Client(cluster[1]) as direct:
-            assert b"cluster-databases" in get_error(client("SELECT", 1))
-            assert client("ACL", "SETUSER", "app") == OK
-            assert [node.call("ACL", "USERS") for node in cluster.nodes] == [["app", "default"]] * 2
-            assert monitor("MONITOR") == OK
-            assert client("SET", "a", "one") == direct("SET", "a", "two") == OK
-            assert [line.split()[1] for line in read_monitor(monitor, "two")] == [
-                f"{get_address(each)}]" for each in (client, direct)
-            ]
-            text = client("INFO", "everything")
-            assert isinstance(text, Verbatim)
-            assert b"redis_version:7.0" in text.text
-            assert isinstance(client("MEMORY", "STATS"), Map)
-            with Client(router) as subscriber:
-                subscriber("PSUBSCRIBE", "__key*")
-                assert b"own port" in get_error(client("PUBSUB", "NUMPAT"))
-            assert client("CLIENT", "KILL", "ADDR", get_address(direct)) == 1
-            assert direct.read_rest() == b""
+        router, foreign = cluster.form(2).router, cluster[1]
+        wait_until(lambda: f"{foreign.endpoint} does not run Sentrio" in router.log, "the warning")
+        with Client(router) as client:
+            assert client("SET", "b", 1) == OK
+            for request in ("SET a 1", "MSET a 1 b 2", "BLPOP a 0", "DBSIZE"):
+                error = get_error(client(*request.split())).decode()
+                assert error.startswith(f"REFUSED The node {foreign.endpoint} does not run Sentrio")
+            assert client("GET", "b") == b"1"
+        assert foreign.call("DBSIZE") == 0

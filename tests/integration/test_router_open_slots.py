@@ -8,9 +8,8 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from sentrio.node.protocol.slots import key_slot
-from sentrio.testing import Cluster, RouterProcess, free_port
-from tests.clusters import OURS, REAL, make_cluster
-from tests.conftest import require_oracle
+from sentrio.testing import Cluster, RouterProcess
+from tests.clusters import OURS, make_cluster
 from tests.wire import NULL_ARRAY, OK, QUEUED, Client, Error, Reply, call, encode
 
 SLOT = key_slot(b"t")
@@ -19,25 +18,19 @@ SCRIPT = "redis.call('mset',KEYS[1],2,KEYS[2],2)return(0)"
 HalfMoved = tuple[Client, Callable[[], None]]
 
 
-@pytest.fixture(scope="module", params=["process", "port of a node", "in front of Redis"])
-def routed(request: pytest.FixtureRequest) -> Iterator[tuple[Cluster, int]]:
-    """Two masters and a router. The slot moves to and fro, so a node's port is on either side."""
-    port = free_port()
-    kind = REAL if request.param == "in front of Redis" else OURS
-    is_port = request.param == "port of a node"
-    with make_cluster([kind], require_oracle()) as cluster:
-        cluster.add(cluster[0].command, *(["--router-port", str(port)] if is_port else []))
-        with RouterProcess(cluster.form(2).nodes, "--router-split", "yes") as router:
-            yield cluster, port if is_port else router.port
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    """Two masters, between which the slot moves to and fro."""
+    with make_cluster([OURS] * 2) as formed:
+        yield formed.form(2)
 
 
 @pytest.fixture
-def half_moved(routed: tuple[Cluster, int]) -> Iterator[HalfMoved]:
+def half_moved(cluster: Cluster) -> Iterator[HalfMoved]:
     """A client, and a function that completes the move once a node has refused a request.
 
     The keys {t}moved and {t}left are 1.
     """
-    cluster, entrance = routed
     source = cluster.owner_of(SLOT)
     (target,) = (node for node in cluster.nodes if node is not source)
     call(source, "MSET", "{t}moved", 1, "{t}left", 1)
@@ -58,7 +51,7 @@ def half_moved(routed: tuple[Cluster, int]) -> Iterator[HalfMoved]:
         cluster.wait_for_agreement()
         call(source, "CLUSTER", "SETSLOT", SLOT, "NODE", target.id)
 
-    with Client(entrance) as client:
+    with Client(cluster.router) as client:
         yield client, complete
 
 
@@ -123,12 +116,12 @@ def test_requests_that_wait_outlast_their_client(half_moved: HalfMoved) -> None:
     assert [client.read() for _ in range(4)] == [OK, 3, [b"2", b"3"], 4]
 
 
-def test_timeout_ends_with_clusterdown(routed: tuple[Cluster, int], half_moved: HalfMoved) -> None:
+def test_timeout_ends_with_clusterdown(cluster: Cluster, half_moved: HalfMoved) -> None:
     with (
-        RouterProcess(routed[0].nodes, "--router-timeout", "100") as short_timeout,
+        RouterProcess(cluster.nodes, "--router-timeout", "100") as short_timeout,
         Client(short_timeout) as client,
     ):
-        routed[0].wait_until(lambda: client("GET", "{t}left") == b"1", "the router's topology")
+        cluster.wait_until(lambda: client("GET", "{t}left") == b"1", "the router's topology")
         for request in ("MGET {t}moved {t}left", "WATCH {t}moved"):
             assert client(*request.split()) == Error(b"CLUSTERDOWN Hash slot not served")
     half_moved[1]()

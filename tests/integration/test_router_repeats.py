@@ -10,8 +10,7 @@ import pytest
 
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster, ClusterNode, RouterProcess, wait_until
-from tests.clusters import OURS, REAL, count_blocked, make_cluster
-from tests.conftest import require_oracle
+from tests.clusters import OURS, count_blocked, make_cluster
 from tests.wire import OK, QUEUED, Client, Error, Reply, call, encode
 
 NAMES = {b"name %d" % number for number in range(1000)}
@@ -65,16 +64,12 @@ def test_a_node_refuses_what_follows_a_refused_request_of_a_proxy(cluster: Clust
         assert proxy("SET", "a", 3) == OK
 
 
-@pytest.mark.parametrize("kind", [OURS, REAL])
-def test_an_outage_that_ends_within_a_pipeline_keeps_the_order(kind: str) -> None:
-    """Redis executes the rest of the pipeline. The refused requests then have to fail.
-
-    Each script that keeps the node busy gives the outage a chance to end behind a refusal.
-    """
+def test_an_outage_that_ends_within_a_pipeline_keeps_the_order() -> None:
+    """Each script that keeps the node busy gives the outage a chance to end behind a refusal."""
     spin = ["EVAL", "for i = 1, 1e5 do end", "0"]
     pushes = [["RPUSH", "log", f"{number:020000}"] for number in range(40)]
     with (
-        make_cluster([kind], require_oracle()) as cluster,
+        make_cluster([OURS]) as cluster,
         RouterProcess(cluster.form(1).nodes) as router,
     ):
         (node,) = cluster.nodes
@@ -88,7 +83,7 @@ def test_an_outage_that_ends_within_a_pipeline_keeps_the_order(kind: str) -> Non
             done = [number for number, reply in enumerate(replies) if isinstance(reply, int)]
             found = client("LRANGE", "log", 0, -1)
             assert found == [pushes[number][2].encode() for number in done]
-            assert kind == REAL or len(done) == len(pushes)
+            assert len(done) == len(pushes)
 
 
 def test_a_read_is_not_repeated_after_a_later_write(cluster: Cluster, client: Client) -> None:

@@ -19,12 +19,10 @@ from sentrio.testing import (
     Cluster,
     RouterProcess,
     ServerProcess,
-    free_port,
     scale_timeout,
     wait_until,
 )
-from tests.clusters import OURS, REAL, count_blocked, make_cluster
-from tests.conftest import require_oracle
+from tests.clusters import OURS, count_blocked, make_cluster
 from tests.servers import node_command
 from tests.wire import (
     NULL,
@@ -47,17 +45,9 @@ EVERYTHING = Push([b"invalidate", NULL])
 
 
 @pytest.fixture(scope="module")
-def port() -> int:
-    """Return the port at which the first node is a router."""
-    return free_port()
-
-
-@pytest.fixture(scope="module")
-def cluster(port: int) -> Iterator[Cluster]:
+def cluster() -> Iterator[Cluster]:
     """Two masters. The key b belongs to the first one, and a to the second."""
-    with make_cluster((), directives=DIRECTIVES) as formed:
-        formed.add(node_command(), "--router-port", str(port))
-        formed.add(node_command())
+    with make_cluster([OURS] * 2, directives=DIRECTIVES) as formed:
         yield formed.form(2)
 
 
@@ -67,9 +57,9 @@ def process(cluster: Cluster) -> Iterator[RouterProcess]:
         yield running
 
 
-@pytest.fixture(params=["process", "port of a node"])
-def router(request: pytest.FixtureRequest, process: RouterProcess, port: int) -> int:
-    return process.port if request.param == "process" else port
+@pytest.fixture
+def router(process: RouterProcess) -> int:
+    return process.port
 
 
 @pytest.fixture
@@ -223,14 +213,12 @@ def test_waiting_for_replicas_ends_with_the_client(
     wait_until(lambda: client("CLIENT", "LIST", "ID", number) == b"", "the end of the client")
 
 
-@pytest.mark.parametrize("is_dedicated", [False, True])
 @pytest.mark.parametrize("words", [("BLPOP", "c", "b"), ("BRPOPLPUSH", "b", "c")], ids=" ".join)
 def test_nothing_is_taken_for_a_client_that_has_left(
-    cluster: Cluster, router: int, client: Client, is_dedicated: bool, words: tuple[str, ...]
+    cluster: Cluster, router: int, client: Client, words: tuple[str, ...]
 ) -> None:
     """It leaves while its list is locked by the transaction that adds the element."""
     with Client(router) as leaving, Client(router) as pusher:
-        assert not is_dedicated or leaving("WAIT", 0, 0) == 0
         number = client_id(leaving)
         call(cluster[1], "CLIENT", "PAUSE", 600_000, "WRITE")
         try:
@@ -324,16 +312,13 @@ def test_a_push_is_no_reply(router: int) -> None:
 
 
 def test_a_request_that_breaks_connections_is_given_up() -> None:
-    """Redis closes a connection on which a reply exceeds its limit."""
-    directives = ("--client-output-buffer-limit", "normal 1mb 0 0")
+    """A node closes a connection on which an argument exceeds its limit."""
     with (
-        make_cluster([REAL], require_oracle(), directives=directives) as cluster,
-        RouterProcess(cluster.form(1).nodes) as router,
-        Client(router) as client,
+        make_cluster([OURS], directives=("--proto-max-bulk-len", "1mb")) as cluster,
+        Client(cluster.form(1).router) as client,
     ):
-        assert client("SETRANGE", "a", 20_000_000, "x") == 20_000_001
-        assert b"see its log" in text_of(client("GET", "a"))
-        assert client("DEL", "a") == 1
+        assert b"see its log" in text_of(client("GET", b"x" * 20_000_000))
+        assert client("DEL", "a") == 0
 
 
 def test_large_replies_do_not_fail_other_requests(cluster: Cluster, process: RouterProcess) -> None:

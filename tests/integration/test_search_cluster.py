@@ -15,7 +15,6 @@ from sentrio.testing import (
     RouterProcess,
     Server,
     ServerProcess,
-    free_port,
     scale_timeout,
     wait_until,
 )
@@ -164,19 +163,6 @@ def test_a_waiting_command_holds_up_no_other_client_of_the_router() -> None:
         wait_until(lambda: count_blocked(cluster[0]) == 1, "a suspended command")
         router.call("SET", "go", 1)
         assert [client.read(), client.read()] == [OK, 1]
-
-
-@pytest.mark.long
-def test_the_router_port_of_a_node_covers_all_shards() -> None:
-    port = free_port()
-    with make_cluster([OURS]) as cluster:
-        cluster.add(node_command(), "--router-port", str(port))
-        cluster.form(2)
-        with Client(port) as client:
-            for request in (CREATE, *(("JSON.SET", key, "$", "{}") for key in KEYS)):
-                client.send(*request)
-            client.send("FT.SEARCH", *QUERY, "LIMIT", 0, 0)
-            assert [client.read() for _ in range(len(KEYS) + 2)][-1] == [len(KEYS)]
 
 
 def test_a_shard_of_redis_is_named() -> None:

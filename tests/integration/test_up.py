@@ -467,8 +467,9 @@ def test_too_few_masters_without_sentinels(command: str, tmp_path: Path) -> None
         assert "needs at least 3 masters" in run.output
 
 
-def test_it_has_a_port_for_clients_without_cluster_support(command: str, tmp_path: Path) -> None:
+def test_it_has_a_port_for_clients_without_cluster_support(tmp_path: Path) -> None:
     """At 6379, or at the next free port, as here: another program uses the first one."""
+    command = " ".join(node_command())
     folder = tmp_path / "cluster"
     with socket.socket() as other:
         with suppress(OSError):  # in use already
@@ -482,11 +483,8 @@ def test_it_has_a_port_for_clients_without_cluster_support(command: str, tmp_pat
             for n in range(20):
                 assert subprocess.check_output([*words, "SET", f"key:{n}", str(n)]) == b"OK\n"
             assert subprocess.check_output([*words, "DBSIZE"]) == b"20\n"
-            selected = subprocess.check_output([*words, "SELECT", "15"])
-            is_ours = command == " ".join(node_command())
-            assert selected.startswith(b"OK" if is_ours else b"REFUSED SELECT is not allowed")
-            written = subprocess.check_output([*words, "MSET", "a", "1", "b", "2"])
-            assert written.startswith(b"OK" if is_ours else b"CROSSSLOT")
+            for request in ("SELECT 15", "MSET a 1 b 2"):
+                assert subprocess.check_output([*words, *request.split()]) == b"OK\n"
             psutil.Process(router["process_id"]).kill()
             running.wait_for("--start")
             started = sentrio("up", "--dir", str(folder), "--start", str(router["port"]))
@@ -496,13 +494,18 @@ def test_it_has_a_port_for_clients_without_cluster_support(command: str, tmp_pat
     assert is_free(router["port"])
 
 
-def test_without_a_router(command: str, tmp_path: Path) -> None:
+def test_nodes_of_redis_get_no_router(tmp_path: Path) -> None:
+    command = " ".join(require_oracle())
     port = free_port_range(NODES)
     done = sentrio("up", "--router", str(port), "--port", str(port), "--dir", str(tmp_path))
     assert done.returncode == 2
     assert "--router" in done.stderr
-    with up(command, port, tmp_path / "cluster", "--router", "no") as running:
+    done = sentrio("up", "--node-command", command, "--router", "6390", "--dir", str(tmp_path))
+    assert done.returncode == 2
+    assert "only with Sentrio nodes" in done.stderr
+    with up(command, port, tmp_path / "cluster") as running:
         running.wait_for("The cluster is ready")
+        assert "There is no router" in running.output
         assert where(tmp_path / "cluster")["router"] is None
         assert "Without cluster support" not in running.output
 

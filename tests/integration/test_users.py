@@ -178,4 +178,6 @@ def test_a_router_only_asks() -> None:
         words = ("--masteruser", "router", "--masterauth", PASSWORD)
         with RouterProcess(cluster.nodes, *words) as router, Client(router) as client:
             assert client("SET", "a", 1) == client("CONFIG", "SET", "timeout", 0) == OK
-        assert read_denials(admin) == []
+            assert read_denials(admin) == []
+            assert "Give its masteruser all rights" in repr(client("FLUSHALL"))
+            assert client("GET", "a") == b"1"

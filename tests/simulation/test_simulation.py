@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 
 from sentrio.cluster.machine.slot_moves import SlotMove, SlotMoves
+from sentrio.cluster.machine.transactions.locks import SlotLocks
 from sentrio.cluster.mode.bus_auth import BusAuthenticator
 from sentrio.cluster.operator.tool.backup.attempts import Unavailable
 from sentrio.cluster.operator.tool.backup.loader import Loader
@@ -43,8 +44,6 @@ from tests.simulation.everything import Simulation, run_everything, run_workload
 from tests.simulation.storing import StoringPeer
 from tests.simulation.worlds import WORLDS
 from tests.suites import long
-from tests.workload import shop_clients
-from tests.workload.clients import REFUSALS
 from tests.workload.platform import Broken
 from tests.workload.sync_deployment import SyncCluster, SyncMonitored
 from tests.workload.sync_rounds import SyncWorkload
@@ -223,19 +222,10 @@ def test_the_workload_finds_a_restore_that_ignores_errors(monkeypatch: pytest.Mo
 
 
 @pytest.mark.long
-def test_the_workload_finds_a_router_that_splits_requests(monkeypatch: pytest.MonkeyPatch) -> None:
-    # Such a router refuses the commands that it cannot split, which is not the fault to be found.
-    monkeypatch.setattr(shop_clients, "REFUSALS", (*REFUSALS, "CROSSSLOT "))
-
-    def make(simulation: Simulation) -> SyncWorkload:
-        cluster = SyncCluster(simulation, random.Random(1), "none")
-        cluster.router_lines.append("router-split yes")
-        denied = "-cluster|transaction -cluster|transaction_ro"
-        cluster.node_lines.append(f"user default on nopass ~* &* +@all {denied}")
-        return SyncWorkload(cluster)
-
+def test_the_workload_finds_transactions_without_locks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(SlotLocks, "find_holder", lambda *_: b"")
     with pytest.raises(Broken, match=r"not atomic|not strictly serializable"):
-        run_workload(1, None, make, [["pause"], ["pause"], ["pause"]])
+        run_cluster(1, [["pause"], ["pause"], ["pause"]])
 
 
 def run_cluster(seed: int, plan: list[list[str]]) -> None:

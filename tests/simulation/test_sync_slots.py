@@ -38,7 +38,6 @@ from tests.suites import long
 from tests.workload.deployment import NotYet
 from tests.workload.platform import Process
 
-ROUTER_PORT: Final = 6380
 FAULT_SECONDS: Final = 3.0
 FAULTS: Final = ("kill", "cut", "freeze")
 Step = Callable[[Process, Process], tuple[Process, Callable[[], bool]]]
@@ -562,12 +561,18 @@ def has_replicas(node: Process, master_id: str, count: int) -> bool:
 # The router.
 
 
-def test_a_router_port_hides_a_failover_during_a_move() -> None:
+async def start_router(cluster: TwoShards) -> Address:
+    router = cluster.start_router("router")
+    await cluster.order(router, "PING")
+    return Address(router.host, cluster.platform.port)
+
+
+def test_a_router_hides_a_failover_during_a_move() -> None:
     """The source's master is cut off with an undecided grant. Requests wait, and get no error."""
 
     async def scenario(cluster: TwoShards) -> None:
         source, target = cluster.first[0], cluster.second[0]
-        address = Address(source.host, ROUTER_PORT)
+        address = await start_router(cluster)
         with closing(
             AsyncConnection(cluster.platform.connector, address, Credentials(), 30)
         ) as client:
@@ -586,14 +591,14 @@ def test_a_router_port_hides_a_failover_during_a_move() -> None:
         await trio.sleep(slot_moves.MAX_GRANT_PAUSE_MS / 1000 + 0.5)
         cluster.repair()
 
-    run_scenario(scenario, f"router-port {ROUTER_PORT}", "router-timeout 20000")
+    run_scenario(scenario)
 
 
 @pytest.mark.long
 def test_a_router_repeats_unconfirmed_requests_and_passes_on_other_errors() -> None:
     async def scenario(cluster: TwoShards) -> None:
         master, replica = cluster.first
-        address = Address(cluster.second[0].host, ROUTER_PORT)
+        address = await start_router(cluster)
         with closing(
             AsyncConnection(cluster.platform.connector, address, Credentials(), 30)
         ) as client:
@@ -608,4 +613,4 @@ def test_a_router_repeats_unconfirmed_requests_and_passes_on_other_errors() -> N
             with pytest.raises(ErrorReply, match="NOSYNCREPLICAS"):
                 await client.call("INCR", BUSY_KEY)
 
-    run_scenario(scenario, f"router-port {ROUTER_PORT}", "router-timeout 20000")
+    run_scenario(scenario)

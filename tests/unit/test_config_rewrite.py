@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sentrio.node.config import Config, make_config
+from sentrio.node.config import Config, ConfigFileError, make_config
 from sentrio.node.config.rewriting import rewrite_file, rewrite_text
 from sentrio.node.system.files import SYSTEM_FILES
 
@@ -59,6 +59,16 @@ def test_duplicates_and_aliases_become_one_line(config: Config) -> None:
         "",
         "hash-max-listpack-value 8",
     ]
+
+
+@pytest.mark.parametrize(
+    ("name", "remedy"), [("router-port", "Run `sentrio router"), ("router-split", "Delete it")]
+)
+def test_a_removed_directive_is_refused_with_a_remedy(
+    config: Config, name: str, remedy: str
+) -> None:
+    with pytest.raises(ConfigFileError, match=f"'{name}' has been removed. {remedy}"):
+        config.read_options([f"--{name}".encode(), b"0"])
 
 
 def test_the_former_name_of_router_timeout_is_an_alias(config: Config) -> None:

@@ -77,15 +77,14 @@ class BusyPort(SystemNetwork):
         return listeners
 
 
-def test_all_listeners_are_closed_if_the_router_port_is_in_use() -> None:
+def test_all_listeners_are_closed_if_the_tls_port_is_in_use() -> None:
     with LocalServer("--bind", "here", "--port", "1") as local:
         server = local.server
         server.config.adopt("tls-port", 2)
-        server.config.adopt("router-port", 3)
-        network = server.network = BusyPort(3)
+        network = server.network = BusyPort(2)
         with pytest.raises(CannotListen):
             server._open_listeners()
-        assert [listener.fileno() for listener in network.opened] == [-1, -1]
+        assert [listener.fileno() for listener in network.opened] == [-1]
 
 
 def test_no_address_of_all_is_there(tmp_path: Path) -> None:

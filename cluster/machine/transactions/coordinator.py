@@ -70,8 +70,8 @@ REFUSALS: Final = (
     *(b"-NOSYNCREPLICAS ", b"-NOREPLICAS ", b"-MISCONF ", b"-BUSY "),
     *(b"-" + refusals.REFUSED, b"-" + refusals.NOREPLY),
 )
-# Those of a node that does not know the protocol, or does not let the router use it.
-UNSUPPORTED: Final = (b"-ERR unknown subcommand", b"-NOPERM ", b"-NOAUTH ", b"-WRONGPASS ")
+# Those of a node that does not let the router's own user run transactions.
+DENIALS: Final = (b"-NOPERM ", b"-NOAUTH ", b"-WRONGPASS ")
 # Those that show that a COMMIT was not executed.
 NOT_COMMITTED: Final = (b"-CLUSTERDOWN ", b"-LOADING ", b"-MASTERDOWN ", b"-READONLY ")
 CLAIM_LOST: Final = (b"-" + refusals.UNCONFIRMED, b"-CLUSTERDOWN ")
@@ -90,15 +90,6 @@ class AttemptFailed(Exception):
         self.is_conflict = is_conflict
 
 
-class CannotTakePart(Exception):
-    """Nothing has changed, and ``node`` has answered with ``wire``, one of UNSUPPORTED."""
-
-    def __init__(self, node: object, wire: bytes) -> None:
-        super().__init__(wire)
-        self.node = node
-        self.wire = wire
-
-
 class OutcomeUnknown(Exception):
     """The transaction may have been committed. ``wire`` is the error for the client."""
 
@@ -111,7 +102,7 @@ class CoordinatorDriver(Protocol):
     """What a coordinator needs of its router. Nodes are opaque and hashable."""
 
     def find_master(self, slot: int) -> object:
-        """Return the node that serves a slot. Raises AttemptFailed or CannotTakePart."""
+        """Return the node that serves a slot. Raises AttemptFailed."""
 
     def rank(self, node: object) -> str:
         """Return a node's place in the order of locking, which is the same at all routers."""
@@ -177,7 +168,6 @@ class Coordinator(Execution):
         tokens: dict[object, bytes],
     ) -> None:
         super().__init__(context)
-        self.is_atomic = True
         self.txid = txid
         self.shards: dict[object, _Shard] = {}  # by node
         self._driver = driver
@@ -312,7 +302,7 @@ class Coordinator(Execution):
         self._may_be_committed = True
         yield [message]
         wire = message.reply
-        if wire[0] == ERROR and not wire.startswith((*NOT_COMMITTED, *UNSUPPORTED, *REFUSALS)):
+        if wire[0] == ERROR and not wire.startswith((*NOT_COMMITTED, *DENIALS, *REFUSALS)):
             raise OutcomeUnknown(UNDECIDED)
         self._may_be_committed = False
         self._check(decider, message)
@@ -378,7 +368,7 @@ class Coordinator(Execution):
         for shard, message in zip(shards, messages, strict=True):
             try:
                 self._check(shard, message)
-            except (StepRefused, AttemptFailed, CannotTakePart) as error:
+            except (StepRefused, AttemptFailed) as error:
                 # A script may go on after a refusal, so other failures come first.
                 if failure is None or (
                     isinstance(failure, StepRefused) and not isinstance(error, StepRefused)
@@ -417,8 +407,8 @@ class Coordinator(Execution):
         """Give the steps their replies, or raise the exception for a request that has failed."""
         wire = message.reply
         if wire[0] == ERROR:
-            if wire.startswith(UNSUPPORTED):
-                raise CannotTakePart(shard.node, wire)
+            if wire.startswith(DENIALS):
+                raise StepRefused(encode_error(refusals.ROUTER_LACKS_RIGHTS % wire[1:-2]))
             if wire.startswith((*REFUSALS, b"-ERR ")):
                 raise StepRefused(wire)
             raise AttemptFailed(False)

@@ -26,7 +26,6 @@ from sentrio.cluster.machine.transactions.messages import ADOPT, APPLY, DEFER, E
 PINNED: Final = 0  # to its node, once. If that fails, the reply is an error
 COMMITTING: Final = 1  # to the owner of its slot, exactly once
 DIRECT: Final = 2  # as an ordinary request of the client, to the owner of its slot
-DIRECT_READ: Final = 3  # the same for one that may be repeated
 WATCH_CHECK: Final = 4  # as an empty transaction on the client's watching connection
 YIELD: Final = 5  # not at all: the plan continues after `delay_ns`, and other work
 CLAIM: Final = 6  # as the claim of a ticket, which is its only word, on a connection of its own
@@ -134,7 +133,6 @@ class Execution(ABC):
 
     def __init__(self, context: StepContext) -> None:
         self.context = context  # of new steps
-        self.is_atomic = False
         self.home_slot = 0
         self.read_keys: list[bytes] | None = None
         self.is_private = False
@@ -200,9 +198,7 @@ class Execution(ABC):
         """Send steps as ordinary requests."""
         messages: Round = []
         for step in steps:
-            message = Message(
-                DIRECT if step.is_write else DIRECT_READ, None, step.slots[0], step.argv
-            )
+            message = Message(DIRECT, None, step.slots[0], step.argv)
             message.context = step.context
             messages.append(message)
         if messages:

@@ -148,7 +148,7 @@ class SharedSettings(Component):
         argv: list[bytes],
     ) -> Reply:
         """Run a command's own handler, and publish the change if a router has brought it."""
-        is_passed_on = _is_from_router(ctx) and runs_at_one_node(command, argv)
+        is_passed_on = ctx.is_proxy and runs_at_one_node(command, argv)
         if is_passed_on and self._cluster.state.others() and not self._keyring.can_send:
             raise ReplyError(refusals.CANNOT_SHARE_SETTING)
         is_confirmed = is_passed_on and not (ctx.deny_blocking or ctx.in_exec)
@@ -158,7 +158,7 @@ class SharedSettings(Component):
             for entry in entries:
                 if entry.kind in (DIRECTIVE, USER):
                     self._note_applied(entry)
-            if not entries or not _is_from_router(ctx):
+            if not entries or not ctx.is_proxy:
                 return reply
             peers = self._exchange.publish(entries, is_confirmed)
         for entry in entries:
@@ -229,7 +229,7 @@ class SharedSettings(Component):
 
     def _record_eval(self, session: Session, digest: bytes, text: bytes) -> None:
         """Share a script of EVAL, since EVALSHA may follow with keys of another node."""
-        if _is_from_router(session):
+        if session.is_proxy:
             self._exchange.publish([self._make(EVAL_SCRIPT, digest, text)])
 
     def _remember(self, entry: SharedEntry) -> None:
@@ -382,7 +382,3 @@ class SettingsCommand(ClusterFamily):
         latest = {entry.kind: entry.version for entry in entries}
         exchange.publish([make_watermark(kind, version) for kind, version in latest.items()])
         return OK
-
-
-def _is_from_router(session: Session) -> bool:
-    return session.is_proxy or session.is_routed

@@ -39,6 +39,7 @@ from sentrio.cluster.operator.deployment.local.plan import (
 from sentrio.cluster.operator.up.foreground import Foreground, await_result
 from sentrio.cluster.operator.up.launch import launch
 from sentrio.cluster.operator.up.options import (
+    ROUTER_NEEDS_SENTRIO,
     find_given,
     make_plan,
     parse_directives,
@@ -141,7 +142,8 @@ def folder_option(help: str) -> Callable[[Callable[..., None]], Callable[..., No
     default="",
     envvar="SENTRIO_UP_NODE",
     metavar="COMMAND",
-    help="The command that starts a node, instead of `sentrio node`; for example redis-server.",
+    help="The command that starts a node, instead of `sentrio node`; for example redis-server. "
+    "Only Sentrio nodes get a router.",
 )
 @click.option(
     "--sentinels",
@@ -242,6 +244,8 @@ def up(
                 show(trio.run(query_running, folder, given, wait, log))
             return
         plan = make_plan(context, folder, options, given)
+        if options["router"] and not plan.router:
+            log(f"There is no router. {ROUTER_NEEDS_SENTRIO} Use a cluster client.")
         warning = explain_fallback()
         if warning and not options["node_command"]:
             click.echo(f"{warning}\n", err=True)

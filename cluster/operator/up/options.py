@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from difflib import get_close_matches
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import click
 from click.core import ParameterSource
@@ -23,8 +23,12 @@ from sentrio.cluster.operator.up.ports import find_ports
 from sentrio.node.client.address import LOOPBACK
 from sentrio.node.config import make_config
 from sentrio.node.config.modules import is_module_directive, resolve_module_options
-from sentrio.node.config.settings import STATEMENTS
+from sentrio.node.config.settings import REMOVED, STATEMENTS
 from sentrio.node.protocol.ports import MAX_PORT
+
+ROUTER_NEEDS_SENTRIO: Final = (
+    "A router works only with Sentrio nodes, and --node-command starts another program."
+)
 
 
 def parse_port(_: click.Context, __: click.Parameter, value: str) -> int:
@@ -78,6 +82,10 @@ def make_plan(
         raise click.UsageError(
             "--sync-replication needs sentinels, which store the in-sync sets. Use --sentinels 3."
         )
+    if not plan.supports_router:
+        if plan.router > 0:
+            raise click.UsageError(f"--router: {ROUTER_NEEDS_SENTRIO} Leave one of them out.")
+        plan = replace(plan, router=0)
     check_directives(context, plan.directives, known=not plan.node_command)
     if plan.user and not plan.secret:
         raise click.UsageError("--user needs a password. Set SENTRIO_AUTH, or use --password.")
@@ -140,6 +148,8 @@ def check_directives(context: click.Context, words: Sequence[str], known: bool) 
             continue
         if config.find(name) is not None or is_module_directive(name):
             continue
+        if name in REMOVED:
+            raise click.UsageError(f"{word} has been removed. {REMOVED[name]}")
         options = [option for each in context.command.params for option in each.opts]
         names = [f"--{directive.name}" for directive in config.directives()]
         close = get_close_matches(word, [*options, *names], 1)

@@ -1,8 +1,7 @@
 """Requests with keys in several slots, executed as transactions (`docs/reference/cross-slot.md`).
 
 A request becomes a *plan* (:mod:`sentrio.cluster.machine.transactions.steps`), which
-:mod:`.coordination` executes atomically, or :mod:`.splitting` step by step if a node cannot take
-part. :mod:`.requests` takes the clients' requests.
+:mod:`.coordination` executes atomically. :mod:`.requests` takes the clients' requests.
 
 - :mod:`.planner`: the plans of all commands, among them those of :mod:`.keys`, :mod:`.elements`
   and :mod:`.scripts`.

@@ -14,7 +14,6 @@ import trio
 
 from sentrio.cluster.machine.transactions.coordinator import (
     AttemptFailed,
-    CannotTakePart,
     Coordinator,
     KnownLocks,
     OutcomeUnknown,
@@ -42,9 +41,7 @@ from sentrio.cluster.machine.transactions.steps import (
     StepContext,
     pause,
 )
-from sentrio.cluster.router.cross_slot.splitting import SplitExecution
 from sentrio.cluster.router.dispatcher import DROPPED, RETRY_DELAY_NS, UNBOUND
-from sentrio.cluster.router.encoded import NULLS, read_items
 from sentrio.cluster.router.upstream import (
     DISCARDED,
     Identity,
@@ -54,9 +51,7 @@ from sentrio.cluster.router.upstream import (
     RequestGroup,
     UpstreamNode,
 )
-from sentrio.node.engine.command import BLOCKING, Command
 from sentrio.node.protocol import refusals
-from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import encode_error
 
 if TYPE_CHECKING:
@@ -66,7 +61,6 @@ if TYPE_CHECKING:
 MAX_LOCK_WAIT_NS: Final = 2_000_000_000  # then the attempt gives up the locks that it has
 MIN_CONFLICT_TIMEOUT_NS: Final = 5_000_000_000  # even if `router-timeout` is shorter
 HEARTBEAT_AGE_NS: Final = 100_000_000  # older attempts show their nodes that the router lives
-EXCLUSION_NS: Final = 5_000_000_000  # for which a node is not asked again whether it takes part
 MAX_IMMEDIATE_RETRIES: Final = 3
 MAX_FORGOTTEN: Final = 256  # transactions in one request
 FORGET: Final = [b"CLUSTER", b"TRANSACTION_FORGET"]
@@ -75,17 +69,13 @@ TIMED_OUT: Final = (
     b"router-timeout. A shard has no master, or a slot is locked or open for a migration. See "
     b"`sentrio cluster check`.\r\n"
 )
-NOT_ATOMIC: Final = (
-    b"-CROSSSLOT The request has keys in several slots, and cannot be atomic, because %b. Give the "
-    b"keys the same hash tag, or set router-split yes to allow requests that are not atomic.\r\n"
-)
 INTERNAL_ERROR: Final = encode_error(refusals.COORDINATOR_FAILED)
 
 
 class Coordination:
     """The transactions of one router, and the driver of their coordinators.
 
-    ``start`` begins a task. ``may_split`` is ``router-split``.
+    ``start`` begins a task.
     """
 
     def __init__(
@@ -93,14 +83,12 @@ class Coordination:
     ) -> None:
         self.dispatcher = dispatcher
         self.start = start
-        self.may_split = False
         self.pool = dispatcher.open_pool(Identity(b"", b"", 3, 0), on_loss=self._fail_queued)
         self.jobs: dict[Job, None] = {}
         self.tokens: dict[object, bytes] = {}
         self.retries = 0  # attempts that have failed
         # Attempts that wait for locks, by ID, with the time at which they stop waiting.
         self._queued: dict[bytes, tuple[_Delivery, int]] = {}
-        self._excluded: dict[object, tuple[int, bytes]] = {}  # until when, and the node's error
         self._forgotten: dict[UpstreamNode, list[bytes]] = {}
         self._secret = b"%024x" % dispatcher.engine.keyspace.random.getrandbits(96)
         self._serial = 0
@@ -113,17 +101,15 @@ class Coordination:
         self,
         client: Client,
         make_plan: Callable[[Execution], Plan],
-        refusal: bytes,
         on_end: Callable[[bytes], None],
         on_chunks: Callable[[list[bytes]], None] | None = None,
     ) -> Job:
         """Execute a client's plan, and call ``on_end`` with the encoded reply, perhaps at once.
 
-        If a node takes no part, the plan is split unless there is a ``refusal``. It may have a
-        place (``%b``) for the reason. With ``on_chunks``, steps may be offloaded, and it is called
-        instead of ``on_end`` if the reply is long.
+        With ``on_chunks``, steps may be offloaded, and it is called instead of ``on_end`` if the
+        reply is long.
         """
-        job = Job(self, client, make_plan, refusal, on_end, on_chunks)
+        job = Job(self, client, make_plan, on_end, on_chunks)
         self.jobs[job] = None
         job.advance()
         return job
@@ -139,8 +125,6 @@ class Coordination:
         node = self.dispatcher.owners[slot]
         if node is None or node.is_failed or node.silent_since_ns:
             raise AttemptFailed(False)
-        if self._excluded and node in self._excluded:
-            raise CannotTakePart(node, self._excluded[node][1])
         return node
 
     def rank(self, node: object) -> str:
@@ -168,19 +152,6 @@ class Coordination:
         request.receiver = receiver
         self.pool.open(node).post(request)
 
-    def exclude(self, node: object, wire: bytes) -> bytes:
-        """Note that a node takes no part in transactions. Return the reason."""
-        reason = f"the node {node} does not know Sentrio's transactions"
-        if not wire.startswith(b"-ERR "):
-            reason = f"the router's masteruser does not have all rights at the node {node}"
-        engine = self.dispatcher.engine
-        if node not in self._excluded:
-            if self.tokens.get(node) != b"":
-                engine.log.warning(f"Requests with keys in several slots are not atomic: {reason}")
-            self.tokens[node] = b""
-            self._excluded[node] = (engine.ended_ns + EXCLUSION_NS, wire)
-        return reason.encode()
-
     def tick(self, now_ns: int) -> None:
         """End waits that take too long, and send heartbeats."""
         for txid, (delivery, deadline_ns) in list(self._queued.items()):
@@ -188,16 +159,13 @@ class Coordination:
                 delivery.finish(encode_response(LOCKED, 0, []))
         for job in self.jobs:
             attempt = job.attempt
-            if isinstance(attempt, Coordinator) and now_ns - job.began_ns > HEARTBEAT_AGE_NS:
+            if attempt is not None and now_ns - job.began_ns > HEARTBEAT_AGE_NS:
                 for node in attempt.list_open_nodes():
                     assert isinstance(node, UpstreamNode)
                     self._forgotten.setdefault(node, [])
         forgotten, self._forgotten = self._forgotten, {}
         for master, ids in forgotten.items():
             self.post(master, FORGET + ids, None)
-        for each, (until_ns, _) in list(self._excluded.items()):
-            if now_ns > until_ns:
-                del self._excluded[each]
         self.dispatcher.flush()
 
     # Waiting for locks.
@@ -233,26 +201,23 @@ class Job:
         coordination: Coordination,
         client: Client,
         make_plan: Callable[[Execution], Plan],
-        refusal: bytes,
         on_end: Callable[[bytes], None],
         on_chunks: Callable[[list[bytes]], None] | None,
     ) -> None:
         self.coordination = coordination
-        self.attempt: Execution | None = None
+        self.attempt: Coordinator | None = None
         self.began_ns = coordination.dispatcher.engine.ended_ns  # of the attempt
         self.is_cancelled = False
         self.missing = 0  # replies of the current round
         self.chunks: list[bytes] = []  # of a long reply that has been claimed
         self._client = client
         self._make_plan = make_plan
-        self._refusal = refusal
         self._on_end = on_end
         self._on_chunks = on_chunks
         session = client.session
         self._context = StepContext(
             session.db.index, session.protocol, client.user, client.password
         )
-        self._caching_request = client.caching_request
         client.caching_request = []
         self._pool = client.pool  # for direct messages, even if the client disconnects
         self._pool.ref_count += 1
@@ -285,11 +250,6 @@ class Job:
             self._writes[0].pinned = True  # so that it is not sent again
         return not self._writes
 
-    def note_null(self, request: Request) -> None:
-        """Note that a request has replied null, as a pop does that has changed nothing."""
-        if request in self._writes:
-            self._writes.remove(request)
-
     def admit(self, size: int) -> bool:
         """Return whether a node's reply of ``size`` bytes is within the client's limit."""
         return (self.attempt is not None and self.attempt.is_private) or self._client.admit(size)
@@ -320,15 +280,14 @@ class Job:
         first_ns = self.began_ns
         known = KnownLocks()
         conflicts = 0
-        is_split = False
         while True:
             self.began_ns = engine.ended_ns
-            attempt = self.attempt = self._make_attempt(known, is_split)
+            attempt = self.attempt = self._make_attempt(known)
             try:
-                if conflicts and isinstance(attempt, Coordinator):
+                if conflicts:
                     yield from attempt.wait_for_locks()
                 finish = yield from self._make_plan(attempt)
-                if self.is_cancelled and attempt.is_atomic:
+                if self.is_cancelled:
                     raise StepRefused(DROPPED)
                 yield from attempt.finish()
                 self._reply = finish()
@@ -339,13 +298,6 @@ class Job:
             if isinstance(failure, StepRefused | OutcomeUnknown):
                 self._reply = failure.wire
                 return
-            if isinstance(failure, CannotTakePart):
-                reason = coordination.exclude(failure.node, failure.wire)
-                if self._refusal:
-                    self._reply = self._refusal.replace(b"%b", reason)
-                    return
-                is_split = True
-                continue
             if not isinstance(failure, AttemptFailed):
                 raise failure
             self._writes = []
@@ -359,17 +311,13 @@ class Job:
                 self._reply = error_reply
                 return
 
-    def _make_attempt(self, known: KnownLocks, is_split: bool) -> Execution:
+    def _make_attempt(self, known: KnownLocks) -> Coordinator:
         coordination = self.coordination
-        attempt: Execution
-        if is_split:
-            attempt = SplitExecution(self._context)
-        else:
-            txid = coordination.make_id()
-            attempt = Coordinator(self._context, coordination, txid, known, coordination.tokens)
-            attempt.may_offload = self._on_chunks is not None
-            if self._client.tracker is not None:
-                attempt.read_keys = []
+        txid = coordination.make_id()
+        attempt = Coordinator(self._context, coordination, txid, known, coordination.tokens)
+        attempt.may_offload = self._on_chunks is not None
+        if self._client.tracker is not None:
+            attempt.read_keys = []
         attempt.home_slot = coordination.dispatcher.find_live_slot(self._client.home_slot)
         attempt.is_abandoned = self._is_abandoned
         return attempt
@@ -454,12 +402,6 @@ class Job:
             if (context.db, context.protocol) != (pool.identity.db, pool.identity.protocol):
                 identity = Identity(context.user, context.password, context.protocol, context.db)
                 pool = dispatcher.find_pool(identity)
-            command = dispatcher.engine.table.find(message.argv)
-            if type(command) is Command and command.flags & BLOCKING:
-                request.group = RequestGroup([[b"MULTI"], message.argv, [b"EXEC"]], False)
-                delivery.is_wrapped = True  # so that it does not block
-            elif self._caching_request and pool is self._pool:
-                request.group = RequestGroup([self._caching_request, message.argv], False)
         dispatcher.send(pool, request)
 
 
@@ -469,7 +411,6 @@ class _Delivery(Receiver):
     def __init__(self, job: Job, message: Message) -> None:
         self.job = job
         self.message = message
-        self.is_wrapped = False
 
     def take(self, request: Request, wire: bytes) -> None:
         coordination = self.job.coordination
@@ -478,10 +419,6 @@ class _Delivery(Receiver):
         if wire == DISCARDED:  # the client has been disconnected, and the status is unknown
             self.job.is_cancelled = True
             wire = UNBOUND
-        if self.is_wrapped and wire[0] != ERROR:
-            wire = read_items(wire)[0]
-            if wire in NULLS:
-                self.job.note_null(request)
         if message.delivery == PINNED and message.argv[3] == WAIT and wire.startswith(QUEUED, 4):
             coordination.enqueue(self)
         else:

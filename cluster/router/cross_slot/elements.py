@@ -42,12 +42,6 @@ def plan_pop(
         execution.make(WRITE, [*head, argv[at], *argv[positions[-1] + 1 :]], key_slot(argv[at]))
         for at in positions
     ]
-    if not execution.is_atomic:
-        for pop in pops:
-            yield from execution.run([pop])
-            if pop.reply not in NULLS:
-                return reply_with(pop.reply)
-        return reply_with(pops[0].reply)
     check = execution.make(CHECK, argv, pops[0].slots[0])
     tests = [_read(execution, b"EXISTS", argv[at]) for at in positions]
     yield from execution.run([check, *tests])
@@ -90,15 +84,9 @@ def plan_list_move(
     if find_error([test]):
         return reply_with(test.reply)
     pop = _write(execution, b"LPOP" if move.from_left else b"RPOP", source, b"%d" % len(items))
-    if execution.is_atomic:
-        execution.defer(pop, False)
-        if not move.from_left:
-            items.reverse()
-    else:
-        yield from execution.run([pop])  # another client may have been faster
-        if pop.reply in NULLS or find_error([pop]):
-            return nothing if pop.reply in NULLS else reply_with(pop.reply)
-        items = read_items(pop.reply)
+    execution.defer(pop, False)
+    if not move.from_left:
+        items.reverse()
     # They are in the order of popping now, and then in that of the target.
     if move.to_left if move.one_by_one else not move.from_left:
         items.reverse()

@@ -17,8 +17,6 @@ from sentrio.cluster.machine.transactions.steps import (
 from sentrio.cluster.router.cross_slot import keys
 from sentrio.cluster.router.cross_slot.elements import (
     ELEMENT_PLANS,
-    LIST_MOVES,
-    POPS,
     has_total_limit,
 )
 from sentrio.cluster.router.cursors import SCANS, ScanStep
@@ -35,10 +33,6 @@ if TYPE_CHECKING:
 FLUSHES: Final = (b"flushall", b"flushdb")
 # Commands that see all keys of a shard. BGSAVE does so at one instant for all, if these are locked.
 LISTINGS: Final = (b"dbsize", b"keys", b"randomkey", b"bgsave")
-FIRST_MOVE: Final = (
-    b"-CLUSTERDOWN The command needs all keys, but some are at a master that is importing its "
-    b"first slot. Repeat it after that move, or end the move with `sentrio cluster fix`.\r\n"
-)
 NO_MIGRATE: Final = (
     b"-CROSSSLOT MIGRATE changes another server, so it cannot be a part of a transaction over "
     b"several slots. Send it on its own, for the keys of one slot.\r\n"
@@ -84,22 +78,6 @@ def _may_write(command: Command) -> bool:
     return command.flags & (commands.WRITE | commands.MAY_REPLICATE) != 0
 
 
-def is_safe_to_split(command: Command) -> bool:
-    """Return whether a command for several slots can leave no half of a change behind."""
-    if command.name in POPS or command.name in FLUSHES or command.name in LISTINGS:
-        return True
-    return command.flags & commands.READONLY != 0 and can_split(command) and not is_script(command)
-
-
-def can_split(command: Command) -> bool:
-    """Return whether the plan of a command for several slots needs no copies of keys."""
-    return (
-        keys.is_divisible(command)
-        or is_script(command)
-        or (command.name in ELEMENT_PLANS and command.name not in LIST_MOVES[-2:])
-    )
-
-
 class Planner:
     """Makes plans. ``plan_script`` makes those of scripts, which in turn call :meth:`plan`."""
 
@@ -125,10 +103,10 @@ class Planner:
             execution.read_keys += [argv[at] for at in positions]
         if command.name == b"scan" or command.name in FLUSHES or command.name in LISTINGS:
             if self._dispatcher.list_importers():  # steps find a master by its slots
-                raise AttemptFailed(False) if execution.is_atomic else StepRefused(FIRST_MOVE)
+                raise AttemptFailed(False)
         if command.name in SCANS:
             return self._scan(execution, command, argv)
-        if is_setting(command) and execution.is_atomic:
+        if is_setting(command):
             # It runs after the commit, when a denial could no longer abort the transaction.
             slot = execution.find_any_slot()
             execution.lock(slot, False)
@@ -136,7 +114,7 @@ class Planner:
         if not positions:
             return self._plan_keyless(execution, command, argv)
         patterns = keys.find_sort_patterns(command, argv)
-        if patterns and execution.is_atomic:
+        if patterns:
             return (yield from keys.plan_sort(execution, command, argv, patterns))
         slot = key_slot(argv[positions[0]])
         if all(key_slot(argv[at]) == slot for at in positions[1:]):
@@ -199,7 +177,7 @@ def _plan_slots(
     """Return the plan of a command whose keys are in several slots."""
     end = positions[-1] + command.spec.keys[0].step
     if command.name in (b"mset", b"msetnx", b"msetex") and end > len(argv):
-        check = execution.make(CHECK if execution.is_atomic else READ, argv, key_slot(argv[1]))
+        check = execution.make(CHECK, argv, key_slot(argv[1]))
         yield from execution.run([check])  # for the error
         return reply_with(check.reply)
     is_conditional = command.name == b"msetnx" or (

@@ -6,19 +6,15 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.machine.transactions.messages import WRITE
 from sentrio.cluster.machine.transactions.steps import Execution, Plan
-from sentrio.cluster.router.cross_slot.coordination import NOT_ATOMIC, Coordination
+from sentrio.cluster.router.cross_slot.coordination import Coordination
 from sentrio.cluster.router.cross_slot.keys import find_sort_patterns
 from sentrio.cluster.router.cross_slot.planner import (
     FLUSHES,
-    can_split,
-    is_safe_to_split,
     is_script,
 )
 from sentrio.cluster.router.cross_slot.script_keys import has_hash_tag, may_use_other_keys
 from sentrio.cluster.router.cross_slot.scripts import ScriptPlans
-from sentrio.cluster.router.cross_slot.splitting import NEEDS_ONE_NODE
 from sentrio.cluster.router.encoded import read_text
 from sentrio.cluster.router.guard import MULTI_SLOT, NO_SLOT, Client, RouterGuard
 from sentrio.node.engine.command import READONLY, Command
@@ -68,23 +64,22 @@ class CrossSlotRequests:
         if self.must_wait(client, command, argv, is_script(command)):
             return NO_REPLY
         is_read = command.flags & READONLY != 0 and not is_script(command)
-        self.submit(client, self.bind(command, argv), self.find_refusal(command), None, is_read)
+        self.submit(client, self.bind(command, argv), None, is_read)
         return NO_REPLY
 
     def route_barrier(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Route a command that all masters execute at one instant."""
         if self._guard.fence(client, command, argv):
-            self.submit(client, self.bind(command, argv), b"")
+            self.submit(client, self.bind(command, argv))
         return NO_REPLY
 
     def route_sort(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Route SORT, whose patterns may name keys of any slot."""
         slot = self._guard.find_slot(command, argv)
         if not self.needs_transaction(command, argv, slot):
-            return self._guard.route_to_slot(client, command, argv, slot)
-        if not self.must_wait(client, command, argv, True):
-            refusal = NEEDS_ONE_NODE if slot == MULTI_SLOT else b""
-            self.submit(client, self.bind(command, argv), refusal)
+            self._guard.forward(client, command, argv, slot)
+        elif not self.must_wait(client, command, argv, True):
+            self.submit(client, self.bind(command, argv))
         return NO_REPLY
 
     def route_script(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
@@ -100,20 +95,10 @@ class CrossSlotRequests:
             self._guard.ask(self.coordination.pool, show, where, take, True, client)
             return NO_REPLY
         if not self.needs_transaction(command, argv, slot):
-            return self._guard.route_to_slot(client, command, argv, slot)
-        if not self.must_wait(client, command, argv, True):
-            self.submit(client, partial(self._plan_in_one_slot, command, argv, slot), b"")
+            self._guard.forward(client, command, argv, slot)
+        elif not self.must_wait(client, command, argv, True):
+            self.submit(client, self.bind(command, argv))
         return NO_REPLY
-
-    def _plan_in_one_slot(
-        self, command: Command, argv: list[bytes], slot: int, execution: Execution
-    ) -> Plan:
-        """Return the plan of a script with keys in one slot. It is never split: a node runs it."""
-        if execution.is_atomic:
-            return (yield from self.planner.plan(execution, command, argv))
-        step = execution.make(WRITE, argv, execution.home_slot if slot < 0 else slot)
-        execution.defer(step)
-        return lambda: step.reply
 
     # Transactions.
 
@@ -130,12 +115,6 @@ class CrossSlotRequests:
         if command.name in SCRIPTS:
             return not self._is_tagged(argv, slot) and self._may_use_other_keys(command, argv[1])
         return any(not has_hash_tag(each.prefix) for each in find_sort_patterns(command, argv))
-
-    def find_refusal(self, command: Command) -> bytes:
-        """Return the error for a command with several slots if it cannot be atomic, or b""."""
-        if not can_split(command) or command.name.startswith(b"fcall"):
-            return NEEDS_ONE_NODE
-        return b"" if self.coordination.may_split or is_safe_to_split(command) else NOT_ATOMIC
 
     def must_wait(
         self, client: Client, command: Command, argv: list[bytes], has_any_keys: bool
@@ -156,7 +135,6 @@ class CrossSlotRequests:
         self,
         client: Client,
         make_plan: Callable[[Execution], Plan],
-        refusal: bytes,
         rewrite: Callable[[bytes], bytes] | None = None,
         may_offload: bool = False,
     ) -> None:
@@ -168,7 +146,7 @@ class CrossSlotRequests:
         client.transactions += 1
         on_end = partial(_fulfill, client, batch, index, rewrite)
         on_chunks = partial(_fulfill_chunks, client, batch, index) if may_offload else None
-        self.coordination.submit(client, make_plan, refusal, on_end, on_chunks)
+        self.coordination.submit(client, make_plan, on_end, on_chunks)
 
     # The texts of scripts.
 
@@ -198,7 +176,7 @@ class CrossSlotRequests:
     def _note_text(self, client: Client, wait: Wait, wire: bytes) -> None:
         if wire[0] != ERROR:
             self.scripts.remember(read_text(wire))
-        elif wire.startswith((b"-ERR unknown", b"-NOPERM")):
+        elif wire.startswith(b"-NOPERM"):
             self._keep_verdict(wait.argv[1], False)  # the text will never be known
         client.looked_up = wait.argv
         session = client.session

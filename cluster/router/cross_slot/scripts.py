@@ -247,7 +247,7 @@ class ScriptPlans:
             return reply_with(encode_error(error.text))
         # The script would take a denial of an earlier command in MULTI for one of its own.
         yield from execution.run_awaited()
-        if len(self._running) >= MAX_RUNNING and execution.is_atomic:
+        if len(self._running) >= MAX_RUNNING:
             raise AttemptFailed(False)
         runner = self._idle.pop() if self._idle else ScriptRunner(self._engine)
         self._running[runner] = None
@@ -276,10 +276,7 @@ class ScriptPlans:
     ) -> Generator[Round, None, bytes]:
         """Return the text to run, once a node has checked the user's rights. Raises ReplyError."""
         is_digest = command.name.startswith(b"evalsha")
-        if execution.is_atomic:
-            check = execution.make(CHECK, argv, slot)
-        else:
-            check = execution.make(READ, [argv[0], b"" if is_digest else b"return", b"0"], slot)
+        check = execution.make(CHECK, argv, slot)
         yield from execution.run([check])
         reply = check.reply
         if reply[0] == ERROR and not reply.startswith(b"-NOSCRIPT "):
@@ -288,9 +285,6 @@ class ScriptPlans:
             return read_text(reply)
         text = self.recall(argv[1]) if is_digest else argv[1]
         if not text and is_digest:
-            if not execution.is_atomic:
-                check = execution.make(READ, [b"SCRIPT", b"SHOW", argv[1]], slot)
-                yield from execution.run([check])
             if check.reply[0] == ERROR:
                 raise ReplyError(NO_SCRIPT)
             text = read_text(check.reply)
@@ -320,7 +314,7 @@ class ScriptPlans:
                     if not refusal.wire.startswith(DENIED):
                         raise
                     reply = refusal.wire
-            if execution.is_atomic and self._engine.ended_ns > deadline_ns:
+            if self._engine.ended_ns > deadline_ns:
                 runner.end(refusals.SCRIPT_TOO_SLOW)
             if execution.is_abandoned():
                 runner.end(refusals.SCRIPT_ABORTED)
@@ -341,14 +335,14 @@ class ScriptPlans:
             yield from execution.run([check])
             if not is_executed or (is_late and check.reply.startswith(b"-")):
                 return check.reply
-        if is_late and execution.is_atomic and command.name not in FLUSHES:
+        if is_late and command.name not in FLUSHES:
             name = b"NUMSUB" if command.name == b"publish" else b"SHARDNUMSUB"
             slot = slot if command.name == b"publish" else key_slot(argv[1])
             count = execution.make(READ, [b"PUBSUB", name, argv[1]], slot, False)
             yield from execution.run([count])
             check.reply = read_items(count.reply)[1]
         finish = yield from self.planner.plan(execution, command, argv)
-        for step in execution.deferred if execution.is_atomic else []:
+        for step in execution.deferred:
             if step.kind == DEFER and step.is_awaited:
                 step.is_awaited = False  # it cannot run before the commit, so its reply is foreseen
                 step.reply = check.reply

@@ -57,8 +57,6 @@ sentinels:
     className: ""
 
 routers:
-  # 0 makes every node a router as well. That saves a hop, but clients lose their connections when
-  # their node fails.
   count: 2
   # Directives.
   config: {}

@@ -201,8 +201,6 @@ class Connections(Component):
                 notify(session, name, command)
             raise ReplyError(WRONG_PASSWORD)
         self.log_in(session, user)
-        for notify in self._users.on_login:
-            notify(session, name, password)
 
     # Commands.
 
@@ -283,7 +281,7 @@ class Connections(Component):
             ctx.is_proxy = True
             ctx.set_gate(GATE_STOPPED, False)
         ctx.protocol = protocol
-        role = b"master" if ctx.is_routed else self._get_role()
+        role = self._get_role()
         cache_key = (protocol, self._mode, role, self._zone)
         greeting = self._greetings.get(cache_key)
         if greeting is None:

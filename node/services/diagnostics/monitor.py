@@ -89,7 +89,7 @@ class Monitor(Component):
 def _is_hidden_from_routers(session: Session) -> bool:
     if not session.id:  # a script's command, or an effect of a transaction over several slots
         return session.info.name == ROUTER_NAME
-    return session.is_routed or is_internal(session)
+    return is_internal(session)
 
 
 def format_line(session: Session, database: int, argv: list[bytes]) -> bytes:

@@ -88,6 +88,11 @@ class ClusterPlan:
         return not command or ("sentrio", "node") in pairwise(command)
 
     @property
+    def supports_router(self) -> bool:
+        """Whether the nodes are Sentrio's. Only those can have synchronous replication."""
+        return self.has_sentrio_nodes or self.sync_replication
+
+    @property
     def addresses(self) -> list[Address]:
         """The addresses at which the nodes listen."""
         return [Address(LOOPBACK, self.port + n) for n in range(self.nodes)]
@@ -173,15 +178,15 @@ class ClusterPlan:
             *(("--masterauth", self.password) if self.password else ()),
             *(("--cluster-secret", self.password) if is_bus_closed else ()),
             *self._sync_words(),
-            *(self.directives if self.has_sentrio_nodes else self._select_words(is_routing=False)),
+            *self.directives,
         ]
 
-    def _select_words(self, *, is_routing: bool) -> list[str]:
-        """Return the router's directives with their values, or the nodes'. Both load modules."""
+    def _select_router_directives(self) -> list[str]:
+        """Return the router's directives with their values. It loads modules, too."""
         selected, is_selected = [], False
         for word in self.directives:
             if word.startswith("--"):
-                is_selected = word == LOAD_OPTION or concerns_routing(word[2:]) == is_routing
+                is_selected = word == LOAD_OPTION or concerns_routing(word[2:])
             if is_selected:
                 selected.append(word)
         return selected
@@ -215,7 +220,7 @@ class ClusterPlan:
             *(("--masteruser", self.user) if self.user else ()),
             *(("--masterauth", self.password) if self.password else ()),
             *(("--databases", databases) if databases else ()),
-            *self._select_words(is_routing=True),
+            *self._select_router_directives(),
         ]
 
 

@@ -185,7 +185,7 @@ volumeClaimTemplates:
 
 {{/* A mapping of directives as arguments. YAML has made booleans of yes and no, and floats of numbers. */}}
 {{- define "sentrio.directives" -}}
-{{- $own := "^(bind|port|dir|requirepass|masterauth|appendonly|replicaof|router-port|metrics-.*|tls-(port|cluster|replication|(ca-)?cert-file|key-file)|sync-(replication|sentinels|sentinel-pass)|cluster(-enabled|-port|-secret|-previous-secret|-allow-replica-migration|-announce-(ip|hostname))?)$" -}}
+{{- $own := "^(bind|port|dir|requirepass|masterauth|appendonly|replicaof|metrics-.*|tls-(port|cluster|replication|(ca-)?cert-file|key-file)|sync-(replication|sentinels|sentinel-pass)|cluster(-enabled|-port|-secret|-previous-secret|-allow-replica-migration|-announce-(ip|hostname))?)$" -}}
 {{- range $name, $value := . }}
 {{- if regexMatch $own $name }}
 {{- fail (printf "The chart sets the directive %s itself. Remove it from `config`." $name) }}

@@ -17,7 +17,7 @@ spec:
     {{- /* A rule with an empty `from` would admit everyone. */}}
     {{- with .Values.networkPolicy.clients }}
     - from: {{ toJson . }}
-      ports: [{port: 6379}, {port: 6380}, {port: 26379}]
+      ports: [{port: 6379}, {port: 26379}]
     {{- end }}
     {{- with .Values.networkPolicy.console }}
     - from: {{ toJson . }}

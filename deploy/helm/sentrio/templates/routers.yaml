@@ -1,4 +1,3 @@
-{{- if .Values.routers.count }}
 {{- $name := include "sentrio.name" . }}
 {{- $labels := include "sentrio.podLabels" (list . "router") }}
 {{- $databases := dict "databases" (get .Values.nodes.config "cluster-databases" | default 1) }}
@@ -51,4 +50,3 @@ spec:
                 {{ $name }}-cluster.{{ .Release.Namespace }}.svc:6379
 ---
 {{ include "sentrio.disruptionBudget" (list . "-router" $labels) }}
-{{- end }}

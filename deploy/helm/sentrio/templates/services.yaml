@@ -8,7 +8,7 @@ metadata:
 spec:
   type: {{ .Values.routers.service.type }}
   selector:
-    {{- include "sentrio.podLabels" (list . (empty .Values.routers.count | ternary "node" "router")) | nindent 4 }}
+    {{- include "sentrio.podLabels" (list . "router") | nindent 4 }}
   ports:
     - {name: redis, port: 6379, targetPort: router}
 ---

@@ -47,18 +47,11 @@ spec:
         - name: node
           args:
             - node
-            {{- if not $.Values.routers.count }}
-            - --router-port
-            - "6380"
-            {{- end }}
             {{- include "sentrio.directives" $config | indent 12 }}
           ports:
             - {name: client, containerPort: 6379}
             - {name: bus, containerPort: 16379}
             - {name: metrics, containerPort: 9121}
-            {{- if not $.Values.routers.count }}
-            - {name: router, containerPort: 6380}
-            {{- end }}
           resources: {{ toJson $.Values.nodes.resources }}
           {{- include "sentrio.probes" $ | nindent 10 }}
           {{- include "sentrio.container" $ | nindent 10 }}
