@@ -1,26 +1,16 @@
 """The router: a proxy that presents a cluster as one server to clients without cluster support.
 
-A request passes through :mod:`.guard`, which classifies it, :mod:`.dispatcher`, which picks the
-node and retries after redirects and failures, and :mod:`.upstream`, the pipelined connection to
-that node. :mod:`.router` is the component that wires these together. The other modules are:
+Its layers, each of which imports only those below it, even for type annotations:
 
-- :mod:`.cross_slot`: executes requests with keys in several slots atomically.
-- :mod:`.broadcasting`: sends requests to all masters or all nodes.
-- :mod:`.merging`, :mod:`.info` and :mod:`.reports`: merge the replies of several nodes.
-- :mod:`.keyless`: commands without keys that concern one slot.
-- :mod:`.cluster_commands`: refuses the commands of cluster clients.
-- :mod:`.clients` and :mod:`.monitoring`: CLIENT and MONITOR over all nodes and routers, which
-  :mod:`.peers` finds.
-- :mod:`.ordering`: preserves a client's per-key order across retries.
-- :mod:`.transactions`, :mod:`.blocking`, :mod:`.subscriptions`, :mod:`.caching` and
-  :mod:`.logins`: commands that depend on connection state.
-- :mod:`.slow_reads`: fetches the replies to slow reads over connections of their own.
-- :mod:`.cursors`: keeps scans complete across failovers and slot migrations.
-- :mod:`.duplicates`: drops pub/sub messages that two nodes deliver.
-- :mod:`.discovery` and :mod:`.probe`: fetch the slot map, and verify the identity of nodes.
-- :mod:`.watchdog`: detects unresponsive nodes.
-- :mod:`.auth_gate`: requires authentication whenever the nodes do.
-- :mod:`.rights`: enforces the ACL for requests that no node gets as they are.
-- :mod:`.directives`: rejects directives that have no effect on a router.
+- :mod:`.composition`, :mod:`.directives` and :mod:`.router` put the parts together.
+- :mod:`.administration`: INFO, CLIENT, MONITOR and other commands about the whole deployment.
+- :mod:`.sessions`: takes each request from the engine, and keeps the client's state and order.
+- :mod:`.execution`: runs plans as transactions, and collects the replies of several nodes.
+- :mod:`.planning`: turns a request into steps for the shards, and merges their replies.
+- :mod:`.client` and :mod:`.call`: the state of one client, and one of its requests.
+- :mod:`.upstream`: the connections to the nodes, the slot map, retries and recovery.
 - :mod:`.encoded`: reads and writes encoded replies without fully decoding them.
+
+A GET passes through :mod:`.sessions.guard`, :mod:`.client`, :mod:`.upstream.dispatcher` and
+:mod:`.upstream.connection`, and nothing else.
 """

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.router import cluster_commands
-from sentrio.cluster.router.clients import RouterClients
+from sentrio.cluster.router.administration.clients import RouterClients
 from sentrio.cluster.router.directives import read_seeds, refuse_ignored
 from sentrio.cluster.router.router import Router
+from sentrio.cluster.router.sessions.unsupported import CLUSTER_GROUP
 from sentrio.node.composition import BUNDLED_MODULES, DATA_GROUPS
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.guards import STAGE_ROUTE, STAGE_ROUTER_PAUSE
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 REMOTE: Final[Sequence[Group]] = (
     *DATA_GROUPS,
     acl.GROUP,
-    cluster_commands.GROUP,
+    CLUSTER_GROUP,
     configuration.GROUP,
     debugging.GROUP,
     hotkeys.GROUP,

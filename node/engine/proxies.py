@@ -31,11 +31,13 @@ from sentrio.node.engine.session import (
     GATE_SUBSCRIBED,
     Session,
 )
-from sentrio.node.protocol import refusals
+from sentrio.node.protocol import refusals, retries
 from sentrio.node.protocol.resp import Error, Reply
 
 # ASK is not among them: the requests that follow for the same key get it, too.
-RETRYABLE_ERRORS: Final = (b"MOVED ", b"TRYAGAIN ", b"CLUSTERDOWN ", b"LOADING ", b"MASTERDOWN ")
+RETRYABLE_ERRORS: Final = tuple(
+    wire[1:] for wire in (retries.MOVED, retries.TRY_AGAIN, *retries.OUTAGES)
+)
 STOPPED: Final = Error(b"TRYAGAIN An earlier request on this connection was refused")
 # Precedes the error of a script that has written, so that no text of its choice can make the proxy
 # repeat it. The proxy removes it.

@@ -15,7 +15,7 @@ import trio
 
 from sentrio.cluster.mode import completion_log
 from sentrio.cluster.mode.completion_log import CompletionLog
-from sentrio.cluster.router.rights import MAX_RULES_AGE_NS
+from sentrio.cluster.router.sessions.rights import MAX_RULES_AGE_NS
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection

@@ -21,7 +21,7 @@ from sentrio.cluster.mode.bus_auth import BusAuthenticator
 from sentrio.cluster.operator.tool.backup.attempts import Unavailable
 from sentrio.cluster.operator.tool.backup.loader import Loader
 from sentrio.cluster.operator.tool.backup.write_pause import WritePause
-from sentrio.cluster.router.recovery import Recovery
+from sentrio.cluster.router.upstream.recovery import Recovery
 from sentrio.node.client.errors import Unreachable
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.session import Session

@@ -61,7 +61,7 @@ from sentrio.cluster.machine.transactions.steps import (
     Step,
     StepContext,
 )
-from sentrio.node.protocol import refusals
+from sentrio.node.protocol import refusals, retries
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import encode_error
 
@@ -70,11 +70,9 @@ REFUSALS: Final = (
     *(b"-NOSYNCREPLICAS ", b"-NOREPLICAS ", b"-MISCONF ", b"-BUSY "),
     *(b"-" + refusals.REFUSED, b"-" + refusals.NOREPLY),
 )
-# Those of a node that does not let the router's own user run transactions.
-DENIALS: Final = (b"-NOPERM ", b"-NOAUTH ", b"-WRONGPASS ")
 # Those that show that a COMMIT was not executed.
-NOT_COMMITTED: Final = (b"-CLUSTERDOWN ", b"-LOADING ", b"-MASTERDOWN ", b"-READONLY ")
-CLAIM_LOST: Final = (b"-" + refusals.UNCONFIRMED, b"-CLUSTERDOWN ")
+NOT_COMMITTED: Final = (*retries.OUTAGES, retries.READ_ONLY)
+CLAIM_LOST: Final = (retries.UNCONFIRMED, retries.CLUSTER_DOWN)
 UNDECIDED: Final = encode_error(refusals.DECISION_LOST)
 INCOMPLETE: Final = encode_error(refusals.COMMIT_INCOMPLETE)
 
@@ -302,7 +300,7 @@ class Coordinator(Execution):
         self._may_be_committed = True
         yield [message]
         wire = message.reply
-        if wire[0] == ERROR and not wire.startswith((*NOT_COMMITTED, *DENIALS, *REFUSALS)):
+        if wire[0] == ERROR and not wire.startswith((*NOT_COMMITTED, *retries.DENIALS, *REFUSALS)):
             raise OutcomeUnknown(UNDECIDED)
         self._may_be_committed = False
         self._check(decider, message)
@@ -407,7 +405,7 @@ class Coordinator(Execution):
         """Give the steps their replies, or raise the exception for a request that has failed."""
         wire = message.reply
         if wire[0] == ERROR:
-            if wire.startswith(DENIALS):
+            if wire.startswith(retries.DENIALS):
                 raise StepRefused(encode_error(refusals.ROUTER_LACKS_RIGHTS % wire[1:-2]))
             if wire.startswith((*REFUSALS, b"-ERR ")):
                 raise StepRefused(wire)

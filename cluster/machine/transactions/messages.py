@@ -16,6 +16,7 @@ from __future__ import annotations
 from typing import Final
 
 from sentrio.cluster.machine.transactions.locks import WHOLE_SHARD, Locks
+from sentrio.node.protocol import retries
 from sentrio.node.protocol.replies import ReplySplitter
 
 # Modes.
@@ -49,7 +50,7 @@ DEFER: Final = b"DEFER"  # a command that is executed at the commit
 # and the reply is a ticket, or the error that all children are busy (`node/engine/proxies.py`).
 OFFLOAD: Final = b"OFFLOAD"
 STEP_TICKET: Final = b"-DEFERRED "
-STEP_CROWDED: Final = b"-TRYAGAIN "
+STEP_CROWDED: Final = retries.TRY_AGAIN
 
 # Statuses.
 DONE: Final = b"+DONE\r\n"

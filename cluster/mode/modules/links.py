@@ -17,7 +17,7 @@ from sentrio.node.client.address import LOOPBACK, NodeAddress
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable, WrongPassword
 from sentrio.node.client.login import Credentials
-from sentrio.node.protocol import refusals
+from sentrio.node.protocol import refusals, retries
 from sentrio.node.protocol.resp import ReplyError
 
 if TYPE_CHECKING:
@@ -29,8 +29,8 @@ MAX_CALL_SECONDS: Final = 300.0
 MAX_IDLE_CONNECTIONS: Final = 32  # for each node
 MAX_IDLE_NS: Final = 30_000_000_000
 
-TRANSIENT_CODES: Final = frozenset(
-    ("BUSY", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "READONLY", "TRYAGAIN", "UNCONFIRMED")
+TRANSIENT_CODES: Final = retries.list_codes(
+    *retries.TRANSIENT, retries.READ_ONLY, retries.UNCONFIRMED
 )
 UNKNOWN_COMMAND: Final = "ERR unknown subcommand 'MODULE"
 

@@ -14,16 +14,14 @@ from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Request
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.protocol import retries
 
 MAX_REDIRECTS: Final = 5
 MIN_REFRESH_INTERVAL_SECONDS: Final = 0.1
 """The interval between topology refreshes while requests are failing."""
-REFUSALS: Final = frozenset(
-    (
-        *("BUSY", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "MISCONF", "NOAUTH", "NOPERM"),
-        *("NOREPLICAS", "NOSYNCREPLICAS", "OOM", "READONLY", "REFUSED", "TRYAGAIN"),
-    )
-)
+REFUSALS: Final = retries.list_codes(*retries.TRANSIENT, retries.READ_ONLY) | {
+    *("MISCONF", "NOAUTH", "NOPERM", "NOREPLICAS", "NOSYNCREPLICAS", "OOM", "REFUSED")
+}
 """The errors which promise that a request has no effect. UNCONFIRMED is not one of them."""
 
 

@@ -8,6 +8,7 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.deployment.errors import Failed
+from sentrio.node.protocol import retries
 
 MIN_BACKOFF_SECONDS: Final = 0.05
 MAX_BACKOFF_SECONDS: Final = 1.0
@@ -20,10 +21,11 @@ FATAL: Final = "fatal"
 
 _TARGET_ERROR_PREFIX: Final = "ERR Target instance replied with error: "
 _TRANSIENT_CODES: Final = {
-    *("IOERR", "TRYAGAIN", "LOADING", "CLUSTERDOWN", "BUSY", "MASTERDOWN"),
-    *("UNCONFIRMED", "NOSYNCREPLICAS"),
+    "IOERR",
+    "NOSYNCREPLICAS",
+    *retries.list_codes(*retries.TRANSIENT, retries.UNCONFIRMED),
 }
-_MOVED_CODES: Final = {"MOVED", "ASK", "READONLY"}
+_MOVED_CODES: Final = retries.list_codes(*retries.REDIRECTS, retries.READ_ONLY)
 _UNREADABLE_TEXTS: Final = ("ERR DUMP payload version", "ERR Bad data format")
 _MOVED_TEXTS: Final = (
     "I'm not the owner of hash slot",

@@ -25,6 +25,7 @@ from sentrio.node.engine.reply_marks import (
 )
 from sentrio.node.engine.session import Session
 from sentrio.node.persistence.aof_writer import AofWriter
+from sentrio.node.protocol import retries
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import Error, encode_error
 from sentrio.node.replication.feed import Feed
@@ -40,7 +41,7 @@ if TYPE_CHECKING:
     from sentrio.node.replication.role import Role
 
 # Replies to blocked commands that say nothing about the data, but send the client elsewhere.
-REDIRECTIONS: Final = (b"-MOVED ", b"-REDIRECT ", b"-CLUSTERDOWN ", b"-UNBLOCKED ")
+REDIRECTIONS: Final = (retries.MOVED, b"-REDIRECT ", retries.CLUSTER_DOWN, retries.UNBLOCKED)
 NOT_CONFIRMED: Final = "its in-sync replicas have not confirmed the request."
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sentrio.cluster.router.duplicates import MAX_DELAY_NS, Duplicates
+from sentrio.cluster.router.sessions.duplicates import MAX_DELAY_NS, Duplicates
 
 
 def admit(duplicates: Duplicates, messages: str, now_ns: int = 0) -> str:

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from sentrio.cluster.router.cross_slot.script_keys import may_use_other_keys
+from sentrio.cluster.router.planning.script_keys import may_use_other_keys
 from tests.inprocess import LocalServer
 
 

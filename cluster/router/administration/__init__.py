@@ -1,0 +1,7 @@
+"""The commands about the deployment as a whole (`docs/reference/router-administration.md`).
+
+- :mod:`.server_commands`: routes ROLE, INFO, DEBUG and CONFIG SET.
+- :mod:`.info` and :mod:`.reports`: merge the masters' INFO, logs and statistics.
+- :mod:`.clients` and :mod:`.monitoring`: CLIENT and MONITOR over all nodes and routers.
+- :mod:`.peers`: finds those servers, and connects to them on a client's behalf.
+"""

@@ -1,0 +1,177 @@
+"""The other servers of the deployment, for commands that concern them all: nodes and routers.
+
+Routers find each other in the nodes' registry (`cluster/mode/sharing/routers.py`).
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final
+from zlib import crc32
+
+import trio
+
+from sentrio.cluster.machine.shared_table import MAX_ROUTER_SILENCE_MS
+from sentrio.cluster.router.client import Client
+from sentrio.cluster.router.upstream.discovery import Discovery
+from sentrio.cluster.router.upstream.dispatcher import Dispatcher
+from sentrio.cluster.router.upstream.node import UNKNOWN, ServerInstance, UpstreamNode
+from sentrio.node.acl.users import DEFAULT
+from sentrio.node.client.address import Address, parse_address
+from sentrio.node.client.codec import Word, parse_pairs, raise_if_error
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.login import Credentials
+from sentrio.node.engine.proxies import ROUTER_NAME
+
+if TYPE_CHECKING:
+    from sentrio.node.server.server import Server
+
+ANNOUNCE_INTERVAL_SECONDS: Final = 5.0
+REPLY_TIMEOUT_SECONDS: Final = 3.0
+# A client's ID has its server's number above these bits. It stays exact in a double.
+CLIENT_BITS: Final = 32
+MAX_SERVER_NUMBER: Final = (1 << 21) - 1
+# Values of `bind` that stand for all addresses.
+WILDCARD_ADDRESSES: Final = frozenset(("*", "::*", "0.0.0.0", "::"))
+
+
+def find_id_base(run_id: str) -> int:
+    """Return what is added to a server's client IDs to make them unique in the deployment.
+
+    Two servers have the same base with a probability of one in two million.
+    """
+    return (crc32(run_id.encode()) % MAX_SERVER_NUMBER + 1) << CLIENT_BITS
+
+
+class Peers:
+    """Announces this router, finds the others, and connects to any server on a client's behalf."""
+
+    def __init__(self, server: Server, dispatcher: Dispatcher, discovery: Discovery) -> None:
+        self.id_base = find_id_base(server.run_id)
+        self._config = server.config
+        self._log = server.log
+        self._network = server.tls.to_nodes
+        self._dispatcher = dispatcher
+        self._discovery = discovery
+        self._registrar: UpstreamNode | None = None  # the node that got the last announcement
+        self._own_addresses: set[Address] = set()
+        self._has_warned = False
+        server.engine.number_sessions_from(self.id_base + 1)
+
+    def is_own(self, client_id: int) -> bool:
+        """Return whether an ID is that of one of this server's clients."""
+        return client_id >> CLIENT_BITS == self.id_base >> CLIENT_BITS
+
+    async def run(self) -> None:
+        """Announce this router periodically."""
+        await self._discovery.known.wait()
+        while True:
+            await self.find_routers()
+            await trio.sleep(ANNOUNCE_INTERVAL_SECONDS)
+
+    async def wait_for_cluster(self) -> None:
+        """Wait a moment for the first slot map of a router that has just started."""
+        with trio.move_on_after(REPLY_TIMEOUT_SECONDS):
+            await self._discovery.known.wait()
+
+    def list_nodes(self) -> list[UpstreamNode]:
+        """Return the masters, and then the other nodes, without those that seem to be down."""
+        dispatcher = self._dispatcher
+        nodes = [target for _, target in dispatcher.masters()] + dispatcher.slotless_nodes
+        return [node for node in nodes if not node.is_failed and not node.silent_since_ns]
+
+    async def identify(self, nodes: Iterable[UpstreamNode]) -> dict[UpstreamNode, ServerInstance]:
+        """Return the servers of those nodes that answer, and belong to the cluster."""
+        found = dict.fromkeys(nodes, UNKNOWN)
+
+        async def ask(node: UpstreamNode) -> None:
+            with contextlib.suppress(Unreachable):
+                found[node] = await self._discovery.identify(node)
+
+        async with trio.open_nursery() as nursery:
+            for node in found:
+                nursery.start_soon(ask, node)
+        return {node: process for node, process in found.items() if process is not UNKNOWN}
+
+    async def find_routers(self) -> list[Address]:
+        """Announce this router, and return the others that have done so lately."""
+        for node in sorted(self.list_nodes(), key=lambda node: node is not self._registrar):
+            try:
+                await self._discovery.identify(node)
+                reply = await self._discovery.find_probe(node).call(self._make_announcement())
+            except Unreachable:
+                continue
+            if isinstance(reply, ErrorReply):
+                self._warn_refused(reply)
+                continue
+            self._registrar = node
+            routers = [
+                each
+                for each in map(parse_pairs, reply)
+                if each["silent-ms"] < MAX_ROUTER_SILENCE_MS
+            ]
+            addresses = [parse_address(each["address"]) for each in routers]
+            return [address for address in addresses if address not in self._own_addresses]
+        return []
+
+    def _make_announcement(self) -> list[str]:
+        config = self._config
+        # The port that the nodes' kind of connections can use comes first.
+        names = ("tls-port", "port") if config.boolean("tls-cluster") else ("port", "tls-port")
+        port = next(filter(None, map(config.integer, names)), 0)
+        hosts = [host.strip("-") for host in config.values("bind")]
+        host = hosts[0] if hosts and WILDCARD_ADDRESSES.isdisjoint(hosts) else ""
+        return ["CLUSTER", "ROUTER_ANNOUNCE", host, str(port)] if port else ["CLUSTER", "ROUTERS"]
+
+    def _warn_refused(self, error: ErrorReply) -> None:
+        if error.code == "NOPERM" and not self._has_warned:
+            self._has_warned = True
+            self._log.warning(
+                "`sentrio top` and other routers cannot find this router, because its user may not "
+                "announce it. Give that user +cluster|routers and +cluster|router_announce."
+            )
+
+    async def list_clients(self, node: UpstreamNode) -> bytes:
+        """Return a node's CLIENT LIST, with the router's own rights. Raises like a connection."""
+        text: bytes = raise_if_error(
+            await self._discovery.find_probe(node).call(["CLIENT", "LIST"])
+        )
+        return text
+
+    async def connect_to_node(self, client: Client, node: UpstreamNode) -> AsyncConnection:
+        """Return a new connection with a client's rights. Raises Unreachable and ErrorReply."""
+        address = Address(node.host, node.port)
+        return (await self._log_in(address, client.user, client.password))[0]
+
+    async def connect_to_router(self, client: Client, address: Address) -> AsyncConnection | None:
+        """Like :meth:`connect_to_node`. Return None if the address is this router's own.
+
+        The other router answers for itself alone.
+        """
+        password = client.password
+        if client.user == DEFAULT:  # then `password` may be that of the nodes
+            password = self._config.raw_bytes("requirepass") or password
+        connection, client_id = await self._log_in(address, client.user, password)
+        if not self.is_own(client_id):
+            return connection
+        self._own_addresses.add(address)
+        connection.close()
+        return None
+
+    async def _log_in(
+        self, address: Address, user: bytes, password: bytes
+    ) -> tuple[AsyncConnection, int]:
+        """Return a connection, and its ID at the server."""
+        connection = AsyncConnection(self._network, address, Credentials(), REPLY_TIMEOUT_SECONDS)
+        hello: list[Word] = ["HELLO", 2, "SETNAME", ROUTER_NAME, "PROXY"]
+        try:
+            if user or password:
+                hello += ["AUTH", user or DEFAULT, password]
+            elif self._config.boolean("tls-cluster"):
+                await connection.call("RESET")  # undoes a login by the router's certificate
+            return connection, parse_pairs(await connection.call(*hello))["id"]
+        except ErrorReply:
+            connection.close()
+            raise

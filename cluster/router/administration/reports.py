@@ -1,0 +1,218 @@
+"""Merges the masters' diagnostic reports into those of one server: logs, statistics and advice.
+
+Each function takes the encoded replies last, and keeps their protocol: a map of RESP3 stays a map,
+and one of RESP2 a flat array.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from sentrio.cluster.router.administration.info import merge_info
+from sentrio.cluster.router.encoded import (
+    NULLS,
+    read_items,
+    read_number,
+    read_pairs,
+    read_text,
+    write_items,
+    write_number,
+    write_pairs,
+    write_text,
+)
+from sentrio.cluster.router.planning.broadcasts import ReportMerge
+from sentrio.cluster.router.planning.merging import merge_max, merge_min, merge_sum
+from sentrio.cluster.router.upstream.dispatcher import Dispatcher
+from sentrio.cluster.router.upstream.node import UpstreamNode
+
+TEXT_REPORTS: Final = (
+    b"latency|doctor",
+    b"latency|graph",
+    b"memory|doctor",
+    b"memory|malloc-stats",
+)
+AGGREGATES: Final = b"*%"
+INTEGER: Final = ord(":")
+DOUBLE: Final = ord(",")
+DEFAULT_LOG_COUNT: Final = 10
+MAX_LATENCY_SAMPLES: Final = 160  # of an event, as in one server
+# By field of MEMORY STATS: the dividend, the divisor and a factor.
+MEMORY_QUOTIENTS: Final = {
+    b"dataset.percentage": (b"dataset.bytes", b"net", 100),
+    b"peak.percentage": (b"total.allocated", b"peak.allocated", 100),
+    b"allocator-fragmentation.ratio": (b"allocator.active", b"allocator.allocated", 1),
+    b"allocator-rss.ratio": (b"allocator.resident", b"allocator.active", 1),
+    b"rss-overhead.ratio": (b"rss", b"allocator.resident", 1),
+    b"fragmentation": (b"rss", b"total.allocated", 1),
+}
+
+
+def list_report_merges(dispatcher: Dispatcher) -> dict[bytes, ReportMerge]:
+    """Return the function that merges each report, by the name of its command."""
+
+    def list_masters() -> list[UpstreamNode]:
+        return [master for _, master in dispatcher.masters() if not master.is_failed]
+
+    def merge_info_of_masters(argv: list[bytes], parts: list[bytes]) -> bytes:
+        hosts = [master.host for master in list_masters() + dispatcher.list_importers()]
+        return merge_info(dispatcher.engine, argv, hosts, parts)
+
+    return {
+        b"info": merge_info_of_masters,
+        b"debug": merge_debug,
+        b"acl|log": merge_acl_log,
+        b"commandlog|get": merge_slow_log,
+        b"slowlog|get": merge_slow_log,
+        b"function|stats": lambda _, parts: merge_function_stats(parts),
+        b"latency|histogram": lambda _, parts: merge_latency_histogram(parts),
+        b"latency|history": lambda _, parts: merge_latency_history(parts),
+        b"latency|latest": lambda _, parts: merge_latency_latest(parts),
+        b"memory|stats": lambda _, parts: merge_memory_stats(parts),
+        **dict.fromkeys(
+            TEXT_REPORTS, lambda _, parts: merge_texts(list(map(str, list_masters())), parts)
+        ),
+    }
+
+
+def merge_slow_log(argv: list[bytes], parts: list[bytes]) -> bytes:
+    """Merge SLOWLOG GET or COMMANDLOG GET, newest first.
+
+    The nodes give a router each entry's Unix time in microseconds as its ID.
+    """
+    items = [item for part in parts for item in read_items(part)]
+    entries = [(read_number(read_items(item)[0]), item) for item in items]
+    count = int(argv[2]) if len(argv) > 2 else DEFAULT_LOG_COUNT
+    entries.sort(reverse=True)
+    return write_items([item for _, item in entries[: None if count < 0 else count]])
+
+
+def merge_acl_log(argv: list[bytes], parts: list[bytes]) -> bytes:
+    """Merge ACL LOG, newest first. Entries about the same denial become one."""
+    if parts[0][0] not in AGGREGATES:  # RESET
+        return parts[0]
+    items = [item for part in parts for item in read_items(part)]
+    entries: dict[tuple[bytes, ...], dict[bytes, bytes]] = {}
+    for fields in sorted(map(read_pairs, items), key=_get_age):
+        denial = tuple(fields[name] for name in (b"reason", b"context", b"object", b"username"))
+        newest = entries.setdefault(denial, fields)
+        if newest is not fields:
+            for name, merge in ((b"count", merge_sum), (b"timestamp-created", merge_min)):
+                if name in newest and name in fields:
+                    newest[name] = merge([newest[name], fields[name]])
+    count = max(0, int(argv[2])) if len(argv) > 2 else DEFAULT_LOG_COUNT
+    return write_items([write_pairs(fields, items[0]) for fields in entries.values()][:count])
+
+
+def _get_age(fields: dict[bytes, bytes]) -> float:
+    return float(read_text(fields[b"age-seconds"]))
+
+
+def merge_memory_stats(parts: list[bytes]) -> bytes:
+    """Add the sizes of MEMORY STATS, and compute its ratios from the sums."""
+    fields = read_pairs(_add_maps(parts))
+    sizes = {name: read_number(wire) for name, wire in fields.items() if wire[0] == INTEGER}
+    sizes[b"net"] = sizes[b"total.allocated"] - sizes[b"startup.allocated"]
+    sizes[b"rss"] = sizes[b"total.allocated"] + sizes[b"fragmentation.bytes"]
+    keys = sizes[b"keys.count"]
+    fields[b"keys.bytes-per-key"] = write_number(sizes[b"net"] // keys if keys else 0)
+    for name, (dividend, divisor, factor) in MEMORY_QUOTIENTS.items():
+        text = b"%.17g" % (factor * sizes[dividend] / max(1, sizes[divisor]))
+        model = fields[name]
+        fields[name] = b",%b\r\n" % text if model[0] == DOUBLE else write_text(text, model)
+    # A database that only a later master has would come last.
+    names = [name for name in fields if not _is_database(name)]
+    at = names.index(b"overhead.total")
+    names[at:at] = sorted(filter(_is_database, fields), key=lambda name: int(name[3:]))
+    return write_pairs({name: fields[name] for name in names}, parts[0])
+
+
+def _is_database(name: bytes) -> bool:
+    return name.startswith(b"db.") and name[3:].isdigit()
+
+
+def _add_maps(parts: list[bytes]) -> bytes:
+    """Add the integers of nested maps. Other values are those of the first."""
+    if parts[0][0] == INTEGER:
+        return merge_sum(parts)
+    if parts[0][0] not in AGGREGATES:
+        return parts[0]
+    return write_pairs({name: _add_maps(each) for name, each in _group(parts).items()}, parts[0])
+
+
+def _group(parts: list[bytes]) -> dict[bytes, list[bytes]]:
+    """Return the values of several maps by name."""
+    values: dict[bytes, list[bytes]] = {}
+    for part in parts:
+        for name, value in read_pairs(part).items():
+            values.setdefault(name, []).append(value)
+    return values
+
+
+def merge_function_stats(parts: list[bytes]) -> bytes:
+    """Return the FUNCTION STATS of a master that runs a function, or else of the first."""
+    running = (part for part in parts if read_pairs(part)[b"running_script"] not in NULLS)
+    return next(running, parts[0])
+
+
+def merge_latency_histogram(parts: list[bytes]) -> bytes:
+    """Add the calls and the cumulative distributions of each command."""
+    commands = {}
+    for name, reports in _group(parts).items():
+        fields = _group(reports)
+        histograms = [
+            {int(bound): read_number(count) for bound, count in read_pairs(each).items()}
+            for each in fields[b"histogram_usec"]
+        ]
+        items = []
+        for bound in sorted(set().union(*histograms)):
+            counts = [[n for limit, n in each.items() if limit <= bound] for each in histograms]
+            items += [write_number(bound), write_number(sum(max(n, default=0) for n in counts))]
+        histogram = write_items(items, parts[0])
+        merged = {b"calls": merge_sum(fields[b"calls"]), b"histogram_usec": histogram}
+        commands[name] = write_pairs(merged, parts[0])
+    return write_pairs(commands, parts[0])
+
+
+def merge_latency_latest(parts: list[bytes]) -> bytes:
+    """Return each event's latest spike at any master, and its worst duration at all of them."""
+    events: dict[bytes, list[list[bytes]]] = {}
+    for part in parts:
+        for fields in map(read_items, read_items(part)):
+            events.setdefault(fields[0], []).append(fields)
+    items = []
+    for reports in events.values():
+        latest = max(reports, key=lambda fields: list(map(read_number, fields[1:3])))
+        _, _, _, worst, *totals = map(list, zip(*reports, strict=False))  # Valkey has two totals
+        items.append(write_items([*latest[:3], merge_max(worst), *map(merge_sum, totals)]))
+    return write_items(items)
+
+
+def merge_latency_history(parts: list[bytes]) -> bytes:
+    """Return the worst spike of each second, oldest first."""
+    items = [item for part in parts for item in read_items(part)]
+    samples = dict(sorted((read_number(at), read_number(ms)) for at, ms in map(read_items, items)))
+    pairs = [write_items(list(map(write_number, sample))) for sample in samples.items()]
+    return write_items(pairs[-MAX_LATENCY_SAMPLES:])
+
+
+def merge_texts(masters: Sequence[str], parts: list[bytes]) -> bytes:
+    """Return the text on which all masters agree, or each master's under its address."""
+    if len(set(parts)) == 1:
+        return parts[0]
+    names = masters if len(masters) == len(parts) else ["One of the masters"] * len(parts)
+    texts = [
+        b"# %b\n%b\n" % (name.encode(), read_text(part).rstrip(b"\n"))
+        for name, part in zip(names, parts, strict=True)
+    ]
+    return write_text(b"\n".join(texts), parts[0])
+
+
+def merge_debug(argv: list[bytes], parts: list[bytes]) -> bytes:
+    """Merge DEBUG. The XOR of the masters' digests is zero for no data, as in one server."""
+    if argv[1].lower() != b"digest":
+        return parts[0]
+    digest = 0
+    for part in parts:
+        digest ^= int(read_text(part), 16)
+    return b"+%040x\r\n" % digest

@@ -1,0 +1,68 @@
+"""Routes the commands about the server as a whole: ROLE, INFO, DEBUG and CONFIG SET."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from sentrio.cluster.router.call import NO_SLOT, Call
+from sentrio.cluster.router.client import Client, Handlers
+from sentrio.cluster.router.sessions.broadcasting import Broadcasting
+from sentrio.cluster.router.sessions.unsupported import find_refusal
+from sentrio.node.client.address import Address
+from sentrio.node.engine.component import find_component
+from sentrio.node.protocol.resp import NO_REPLY, Encoded, Reply, Verbatim, encode
+from sentrio.node.protocol.slots import key_slot
+from sentrio.node.services.diagnostics.info import Information
+
+if TYPE_CHECKING:
+    pass
+
+MASTER_ROLE: Final = Encoded(encode([b"master", 0, []], 2))  # that of a master without replicas
+# Subcommands of DEBUG whose first argument is a key, and those about all data.
+DEBUG_BY_KEY: Final = frozenset((b"object", b"sdslen", b"listpack", b"quicklist"))
+DEBUG_AT_MASTERS: Final = frozenset((b"digest", b"loadaof", b"reload", b"set-active-expire"))
+
+
+def add_server_handlers(handlers: Handlers, broadcasting: Broadcasting) -> None:
+    """Add the handlers of these commands."""
+    handlers[b"role"] = lambda client, call: MASTER_ROLE
+    handlers[b"debug"] = partial(_route_debug, broadcasting)
+    handlers[b"info"] = partial(_route_info, broadcasting)
+    handlers[b"config|set"] = partial(_route_setting, broadcasting)
+
+
+def _route_setting(broadcasting: Broadcasting, client: Client, call: Call) -> Reply:
+    error = find_refusal(call.command, call.argv)
+    return broadcasting.broadcast(client, call) if error is None else error
+
+
+def _route_info(
+    broadcasting: Broadcasting,
+    client: Client,
+    call: Call,
+) -> Reply:
+    """Answer `INFO router` without the masters: tools use it to find the nodes in an outage."""
+    if [word.lower() for word in call.argv[1:]] != [b"router"]:
+        return broadcasting.broadcast(client, call)
+    dispatcher = client.dispatcher
+    nodes = [*(master for _, master in dispatcher.masters()), *dispatcher.slotless_nodes]
+    addresses = ",".join(str(Address(node.host, node.port)) for node in nodes)
+    section = find_component(dispatcher.engine.components, Information).print(["router"])
+    return Verbatim(b"%srouter_nodes:%s\r\n" % (section, addresses.encode()))
+
+
+def _route_debug(
+    broadcasting: Broadcasting,
+    client: Client,
+    call: Call,
+) -> Reply:
+    argv = call.argv
+    word = argv[1].lower()
+    if word in DEBUG_AT_MASTERS:
+        return broadcasting.broadcast(client, call)
+    if word not in DEBUG_BY_KEY or len(argv) < 3:
+        client.forward(call, NO_SLOT)
+    elif client.try_fence(call):
+        client.forward(call, key_slot(argv[2]))
+    return NO_REPLY

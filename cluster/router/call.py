@@ -1,0 +1,70 @@
+"""One request of a client, as the guard has classified it."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.node.engine.command import Command
+from sentrio.node.protocol.slots import key_slot
+
+# Slots of requests whose keys are not in one slot.
+NO_SLOT: Final = -1
+MULTI_SLOT: Final = -2
+# Commands that the router executes, including those of their subcommands that have no handler.
+LOCAL: Final = frozenset(
+    (b"client", b"command", b"echo", b"lolwut", b"multi", b"ping", b"quit", b"time")
+)
+
+
+class Call:
+    """A client's request, with what the router has found out about it.
+
+    A request that has to wait passes the engine's checks again, but keeps this record.
+
+    - ``slot``: that of all its keys, NO_SLOT or MULTI_SLOT.
+    - ``has_current_rules``: its user's rules have just been read for it.
+    - ``rules_error``: its reply if those rules could not be read, or empty.
+    - ``has_fresh_slots``: the slot map has been refreshed for it.
+    - ``has_looked_up_script``: a node has been asked for the text of its EVALSHA.
+    """
+
+    __slots__ = (
+        "command",
+        "argv",
+        "slot",
+        "has_current_rules",
+        "rules_error",
+        "has_fresh_slots",
+        "has_looked_up_script",
+    )
+
+    def __init__(self, command: Command, argv: list[bytes]) -> None:
+        self.command = command
+        self.argv = argv
+        self.slot = find_slot(command, argv)
+        self.has_current_rules = False
+        self.rules_error = b""
+        self.has_fresh_slots = False
+        self.has_looked_up_script = False
+
+
+def find_slot(command: Command, argv: list[bytes]) -> int:
+    """Return the slot of all keys of a request, NO_SLOT if it has no keys, or MULTI_SLOT."""
+    if command.name == b"spublish":
+        return key_slot(argv[1])
+    try:
+        positions = command.key_positions(argv)
+    except ValueError:
+        return NO_SLOT  # the node reports the error
+    slot = NO_SLOT
+    for at in positions:
+        found = key_slot(argv[at])
+        if slot != NO_SLOT and found != slot:
+            return MULTI_SLOT
+        slot = found
+    return slot
+
+
+def is_local(command: Command) -> bool:
+    """Return whether the router's own engine executes a command, unless it has a handler."""
+    return (command.container or command).name in LOCAL

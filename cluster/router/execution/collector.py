@@ -1,0 +1,65 @@
+"""Collects the replies to the parts of a request."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from sentrio.cluster.router.planning.merging import Merge, chain_arrays, concatenate
+from sentrio.cluster.router.upstream.errors import DISCARDED, SKIPPED
+from sentrio.cluster.router.upstream.request import Sender
+from sentrio.node.protocol.replies import ERROR
+
+
+class ReplyCollector:
+    """The replies to the parts of a request. ``on_end`` gets the merged one, or the first error.
+
+    If long arrays are concatenated, ``on_chunks`` gets the result instead, unless it is None.
+    """
+
+    __slots__ = (
+        *("client", "on_end", "on_chunks", "size", "parts", "missing", "merge"),
+        *("one_success_suffices", "_chunks"),
+    )
+
+    def __init__(
+        self, client: Sender, count: int, merge: Merge, on_end: Callable[[bytes], None]
+    ) -> None:
+        self.client = client
+        self.on_end = on_end
+        self.size = 0  # bytes of the parts so far
+        self.parts: list[bytes] = [b""] * count
+        self.missing = count
+        self.merge = merge
+        self.one_success_suffices = False  # one part that succeeds is enough
+        self.on_chunks: Callable[[list[bytes]], None] | None = None
+        self._chunks: dict[int, list[bytes]] = {}  # what follows the first chunk of a long part
+
+    def take_chunks(self, number: int, chunks: list[bytes]) -> None:
+        """Take a long reply to one part."""
+        if self.on_chunks is None or self.merge is not concatenate or chunks[0][:1] != b"*":
+            self.take(number, b"".join(chunks))
+            return
+        self._chunks[number] = chunks[1:]
+        self.size += sum(map(len, chunks[1:]))
+        self.take(number, chunks[0])
+
+    def take(self, number: int, wire: bytes) -> None:
+        """Take the reply to one part. If that is SKIPPED, the part is left out."""
+        self.size += len(wire)
+        self.parts[number] = wire if self.client.admit(self.size) else DISCARDED
+        self.missing -= 1
+        if self.missing:
+            return
+        if self._chunks and self.on_chunks is not None:
+            if all(part[:1] == b"*" or part == SKIPPED for part in self.parts):
+                self.on_chunks(chain_arrays(self.parts, self._chunks))
+                return
+            self.one_success_suffices = False  # the long parts are incomplete in `parts`
+        self.parts = [part for part in self.parts if part != SKIPPED] or [SKIPPED]
+        errors = [part for part in self.parts if part[0] == ERROR]
+        # For SCRIPT KILL, prefer the error of the node that is running the script.
+        errors.sort(key=lambda error: error.startswith(b"-NOTBUSY"))
+        if errors and (not self.one_success_suffices or len(errors) == len(self.parts)):
+            self.on_end(errors[0])
+        else:
+            self.on_end(self.merge([part for part in self.parts if part[0] != ERROR]))

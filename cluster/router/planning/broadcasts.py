@@ -1,0 +1,137 @@
+"""Chooses the nodes of a request for all masters or all nodes, and how their replies are merged.
+
+Which requests are broadcast, and how replies are merged, follows from the command's tips, which
+COMMAND shows: ``request_policy`` and ``response_policy``.
+
+The nodes pass changes of settings on to each other (`cluster/mode/sharing/`), so one that is down
+misses nothing. Those changes that must run only once go to just one node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from sentrio.cluster.mode.sharing.scope import CONFIRMED, runs_at_one_node
+from sentrio.cluster.router.call import is_local
+from sentrio.cluster.router.planning.merging import (
+    Merge,
+    Parts,
+    choose_any,
+    concatenate,
+    find_merge,
+    merge_counts,
+    merge_max,
+    merge_min,
+    merge_patterns,
+    merge_subscribers,
+    merge_union,
+    take_first,
+)
+from sentrio.cluster.router.upstream.dispatcher import Dispatcher
+from sentrio.cluster.router.upstream.node import UpstreamNode
+from sentrio.node.engine.command import Command
+
+ALL_NODES: Final = "request_policy:all_nodes"
+ALL_SHARDS: Final = "request_policy:all_shards"
+# Commands for all masters that are not about their data, so that failed ones can be left out.
+BEST_EFFORT: Final = frozenset((b"info", b"pubsub", b"script"))
+# Settings of each node, although the tips do not say so.
+NODE_SETTINGS: Final = frozenset((b"acl|load", b"config|resetstat", b"config|rewrite"))
+# Reports about the clients' requests. Those of replicas would repeat their masters' writes.
+MASTER_REPORTS: Final = frozenset(
+    (
+        *(b"acl|log", b"commandlog|get", b"commandlog|len", b"slowlog|get", b"slowlog|len"),
+        *(b"latency|doctor", b"latency|graph", b"latency|histogram", b"latency|history"),
+        b"latency|latest",
+    )
+)
+# Commands whose tips do not say how to merge their replies, or not for one server.
+SPECIAL_MERGES: Final[dict[bytes, Merge]] = {
+    b"randomkey": choose_any,
+    b"pubsub|channels": merge_union,
+    b"pubsub|shardchannels": merge_union,
+    b"pubsub|numsub": merge_subscribers,
+    b"pubsub|shardnumsub": merge_counts,
+    b"pubsub|numpat": merge_patterns,
+    b"acl|deluser": merge_max,
+    b"latency|reset": merge_max,
+    b"lastsave": merge_min,
+    **dict.fromkeys((b"save", b"bgrewriteaof", *NODE_SETTINGS), take_first),
+}
+
+ReportMerge = Callable[[list[bytes], list[bytes]], bytes]
+"""Takes a request, and the masters' encoded replies to it."""
+
+
+class Broadcasts:
+    """Plans the requests for all masters. ``report_merges`` are by the names of commands."""
+
+    def __init__(self, dispatcher: Dispatcher, report_merges: dict[bytes, ReportMerge]) -> None:
+        self._dispatcher = dispatcher
+        self._report_merges = report_merges
+        # The commands that are broadcast whatever their tips say. DEBUG depends on its arguments.
+        self.names = frozenset([*SPECIAL_MERGES, *report_merges]) - {b"debug"}
+
+    def is_broadcast(self, command: Command) -> bool:
+        """Return whether a command needs all masters."""
+        if is_local(command):
+            return False
+        tips = command.spec.tips
+        return command.name in self.names or ALL_SHARDS in tips or ALL_NODES in tips
+
+    def fan_out(self, command: Command, argv: list[bytes]) -> tuple[Parts, Merge]:
+        """Return a request for each master, with its first slot, and how to merge their replies.
+
+        Masters that have failed are left out if the request does not need their data. Without any
+        parts, one node has to report the error.
+        """
+        masters = self._dispatcher.masters()
+        alive = [(slot, target) for slot, target in masters if not target.is_failed]
+        if alive and is_best_effort(command):
+            for _, target in masters:
+                if target.is_failed:
+                    self.warn_missed(command, target)
+            masters = alive
+        if runs_at_one_node(command, argv):
+            masters.sort(key=lambda each: self._dispatcher.find_live_slot(each[0]) != each[0])
+            del masters[1:]
+        return [(slot, argv) for slot, _ in masters], self._find_merge(command, argv)
+
+    def _find_merge(self, command: Command, argv: list[bytes]) -> Merge:
+        if command.name in self._report_merges:
+            return partial(self._report_merges[command.name], argv)
+        return SPECIAL_MERGES.get(command.name) or find_merge(command, concatenate)
+
+    def warn_missed(self, command: Command, target: UpstreamNode) -> None:
+        """Log that a node has missed a change of settings."""
+        is_shared = command.name in (b"config|set", *CONFIRMED)
+        if changes_settings(command) and not is_shared:
+            self._dispatcher.engine.log.warning(
+                f"'{command.name.decode()}' has not reached {target}, which is down or does not "
+                "run Sentrio. Repeat it at that node."
+            )
+
+
+def concerns_all_nodes(command: Command, argv: list[bytes]) -> bool:
+    """Return whether a broadcast also goes to replicas, and to masters without slots."""
+    if command.name in MASTER_REPORTS:
+        return command.name == b"acl|log" and argv[-1].lower() == b"reset"
+    return ALL_NODES in command.spec.tips or command.name in NODE_SETTINGS
+
+
+def is_best_effort(command: Command) -> bool:
+    """Return whether a request for all masters can do without those that have failed."""
+    if command.name in NODE_SETTINGS or command.name in MASTER_REPORTS:
+        return True
+    return (command.container or command).name in BEST_EFFORT or ALL_NODES in command.spec.tips
+
+
+def changes_settings(command: Command) -> bool:
+    """Return whether a broadcast changes node settings. Clients reload missing scripts."""
+    if command.name in NODE_SETTINGS:
+        return True
+    tips = command.spec.tips
+    is_report = "nondeterministic_output" in tips
+    return ALL_NODES in tips and not is_report and not command.name.startswith(b"script|")

@@ -1,0 +1,205 @@
+"""Plans for commands that take a few elements from collections, such as LMOVE and BLPOP.
+
+On copies (:mod:`.keys`), they would take time in proportion to the collections. Here they become
+reads and single-key writes, which take as long as the command does on one server.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from functools import partial
+from typing import Final
+
+from sentrio.cluster.machine.transactions.messages import CHECK, READ, WRITE
+from sentrio.cluster.machine.transactions.steps import Execution, Plan, Round, Step, reply_with
+from sentrio.cluster.router.encoded import NULLS, read_items, read_number, read_text, write_items
+from sentrio.cluster.router.planning.keys import find_error, merge_replies
+from sentrio.node.engine.command import Command
+from sentrio.node.protocol.resp import NULL_ARRAY, ReplyError, encode, encode_error
+from sentrio.node.protocol.slots import key_slot
+from sentrio.node.types.list.commands import ListMoveOptions
+
+ElementPlan = Callable[[Execution, Command, list[bytes], list[int]], Plan]
+"""Takes the positions of the command's keys, which are locked."""
+
+
+def _read(execution: Execution, name: bytes, key: bytes, *words: bytes) -> Step:
+    return execution.make(READ, [name, key, *words], key_slot(key), False)
+
+
+def _write(execution: Execution, name: bytes, key: bytes, *words: bytes) -> Step:
+    return execution.make(WRITE, [name, key, *words], key_slot(key), False)
+
+
+def plan_pop(
+    execution: Execution, command: Command, argv: list[bytes], positions: list[int]
+) -> Plan:
+    """BLPOP, LMPOP and their relatives: the same command for the first key that exists."""
+    head = argv[: positions[0]]
+    if command.name.endswith(b"mpop"):
+        head[-1] = b"1"
+    pops = [
+        execution.make(WRITE, [*head, argv[at], *argv[positions[-1] + 1 :]], key_slot(argv[at]))
+        for at in positions
+    ]
+    check = execution.make(CHECK, argv, pops[0].slots[0])
+    tests = [_read(execution, b"EXISTS", argv[at]) for at in positions]
+    yield from execution.run([check, *tests])
+    if not find_error([check]):
+        for pop, test in zip(pops, tests, strict=True):
+            if read_number(test.reply):
+                execution.defer(pop)
+                return merge_replies([pop], _take_only)
+    return reply_with(check.reply)
+
+
+def _take_only(replies: list[bytes]) -> bytes:
+    return replies[0]
+
+
+def plan_list_move(
+    execution: Execution, command: Command, argv: list[bytes], positions: list[int]
+) -> Plan:
+    """LMOVE, RPOPLPUSH, LMOVEM and their blocking forms."""
+    is_many = command.name.endswith(b"movem")
+    words = [*argv[:3], b"RIGHT", b"LEFT"] if command.name.endswith(b"lpush") else argv[:5]
+    if is_many:
+        words += argv[6 if command.name == b"blmovem" else 5 :]
+    try:
+        move = ListMoveOptions(words, 5)
+    except ReplyError as error:
+        return reply_with(encode_error(error.text))
+    source, target = move.source, move.destination
+    bounds = (0, move.count - 1) if move.from_left else (-move.count, -1)
+    check = execution.make(CHECK, argv, key_slot(source))
+    peek = _read(execution, b"LRANGE", source, b"%d" % bounds[0], b"%d" % bounds[1])
+    test = _read(execution, b"LLEN", target)
+    yield from execution.run([check, peek, test])
+    if problem := find_error([check, peek]):
+        return reply_with(problem)
+    nothing = reply_with(check.reply or encode(None, execution.context.protocol))
+    items = read_items(peek.reply)
+    if not items or (move.exact and len(items) < move.count):
+        return nothing
+    if find_error([test]):
+        return reply_with(test.reply)
+    pop = _write(execution, b"LPOP" if move.from_left else b"RPOP", source, b"%d" % len(items))
+    execution.defer(pop, False)
+    if not move.from_left:
+        items.reverse()
+    # They are in the order of popping now, and then in that of the target.
+    if move.to_left if move.one_by_one else not move.from_left:
+        items.reverse()
+    elements = [read_text(item) for item in (items[::-1] if move.to_left else items)]
+    push = _write(execution, b"LPUSH" if move.to_left else b"RPUSH", target, *elements)
+    execution.defer(push, False)
+    reply = write_items(items) if is_many else items[0]
+    return lambda: find_error([push]) or reply
+
+
+def plan_set_move(
+    execution: Execution, command: Command, argv: list[bytes], positions: list[int]
+) -> Plan:
+    """SMOVE."""
+    source, target, member = argv[1], argv[2], argv[3]
+    exists = _read(execution, b"EXISTS", source)
+    is_member = _read(execution, b"SISMEMBER", source, member)
+    test = _read(execution, b"SCARD", target)
+    yield from execution.run(
+        [execution.make(CHECK, argv, key_slot(source)), exists, is_member, test]
+    )
+    if exists.reply == b":0\r\n":
+        return reply_with(exists.reply)
+    if error := find_error([exists, is_member, test]):
+        return reply_with(error)
+    if read_number(is_member.reply):
+        execution.defer(_write(execution, b"SREM", source, member), False)
+        execution.defer(_write(execution, b"SADD", target, member), False)
+    return reply_with(is_member.reply)
+
+
+def find_ready(
+    execution: Execution, command: Command, argv: list[bytes], positions: list[int]
+) -> Generator[Round, None, bool]:
+    """Return whether one server would run a blocked command again. Its keys must be locked.
+
+    It does for a key with elements of the awaited type, and ignores keys of other types.
+    """
+    if command.name == b"xreadgroup":
+        return True  # it fails when a stream is replaced
+    tests: list[Step] = []
+    for at in positions[:1] if command.name in LIST_MOVES else positions:
+        words = [b"ZCARD" if command.name.startswith(b"bz") else b"LLEN", argv[at]]
+        if command.name == b"xread":
+            words = [b"XREAD", b"COUNT", b"1", b"STREAMS", argv[at], argv[at + len(positions)]]
+        tests.append(execution.make(READ, words, key_slot(argv[at]), False))
+    yield from execution.run(tests)
+    return any(not test.reply.startswith((b"-WRONGTYPE ", b":0\r\n", *NULLS)) for test in tests)
+
+
+def has_total_limit(command: Command, argv: list[bytes], positions: list[int]) -> bool:
+    """Return whether XREAD or XREADGROUP may have a limit for all its streams together."""
+    options = [word.lower() for word in argv[1 : positions[0]]]
+    return command.name.startswith(b"xread") and (b"maxcount" in options or b"maxsize" in options)
+
+
+def plan_stream_read(
+    execution: Execution, command: Command, argv: list[bytes], positions: list[int]
+) -> Plan:
+    """XREAD and XREADGROUP: the same command for each stream."""
+    head = argv[: positions[0]]
+    kind = WRITE if command.name == b"xreadgroup" else READ
+    reads = [
+        execution.make(kind, [*head, argv[at], argv[at + len(positions)]], key_slot(argv[at]))
+        for at in positions
+    ]
+    if kind == WRITE:
+        # If the command fails for one stream, it must deliver nothing from the others.
+        check = execution.make(CHECK, argv, reads[0].slots[0])
+        group = argv[[word.lower() for word in head].index(b"group") + 1]
+        tests = [_list_tests(execution, group, read) for read in reads]
+        yield from execution.run([check, *(test for each in tests for test in each)])
+        for read, each in zip(reads, tests, strict=True):
+            if find_error(each) or read.argv[-1] in (b"$", b"+"):
+                reads = [read]
+                break
+    for read in reads:
+        execution.defer(read)
+    return merge_replies(reads, partial(_join_streams, execution.context.protocol))
+
+
+def _list_tests(execution: Execution, group: bytes, read: Step) -> list[Step]:
+    """Return reads that fail if XREADGROUP would fail for one stream."""
+    key, last_id = read.argv[-2], read.argv[-1]
+    tests = [_read(execution, b"XPENDING", key, group, b"-", b"+", b"1")]
+    if last_id != b">":
+        words = [b"XREAD", b"COUNT", b"1", b"STREAMS", key, last_id]
+        tests.append(execution.make(READ, words, read.slots[0], False))
+    return tests
+
+
+def _join_streams(protocol: int, replies: list[bytes]) -> bytes:
+    found = [reply[reply.find(b"\n") + 1 :] for reply in replies if reply not in NULLS]
+    if not found:
+        return encode(NULL_ARRAY, protocol)
+    return b"%b%d\r\n%b" % (b"%" if protocol == 3 else b"*", len(found), b"".join(found))
+
+
+POPS: Final = (
+    b"blpop",
+    b"brpop",
+    b"bzpopmin",
+    b"bzpopmax",
+    b"lmpop",
+    b"blmpop",
+    b"zmpop",
+    b"bzmpop",
+)
+LIST_MOVES: Final = (b"lmove", b"blmove", b"rpoplpush", b"brpoplpush", b"lmovem", b"blmovem")
+ELEMENT_PLANS: Final[dict[bytes, ElementPlan]] = {
+    **dict.fromkeys(POPS, plan_pop),
+    **dict.fromkeys(LIST_MOVES, plan_list_move),
+    b"smove": plan_set_move,
+    b"xread": plan_stream_read,
+    b"xreadgroup": plan_stream_read,
+}

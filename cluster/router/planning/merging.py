@@ -1,0 +1,123 @@
+"""Merges the nodes' replies to the parts of a request into that of one server."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from typing import Final
+
+from sentrio.cluster.router.encoded import (
+    NULLS,
+    read_items,
+    read_number,
+    read_text,
+    write_items,
+    write_number,
+)
+from sentrio.cluster.router.upstream.errors import SKIPPED
+from sentrio.node.engine.command import Command
+
+EVENT_CHANNELS: Final = (b"__keyspace@", b"__keyevent@")  # the prefixes of keyspace events
+
+# Merges the encoded replies of all parts, none of which is an error.
+Merge = Callable[[list[bytes]], bytes]
+# Requests, each with the slot whose owner executes it.
+Parts = list[tuple[int, list[bytes]]]
+
+
+def merge_sum(parts: list[bytes]) -> bytes:
+    return b":%d\r\n" % sum(map(read_number, parts))
+
+
+def merge_min(parts: list[bytes]) -> bytes:
+    return b":%d\r\n" % min(map(read_number, parts))
+
+
+def merge_max(parts: list[bytes]) -> bytes:
+    return b":%d\r\n" % max(map(read_number, parts))
+
+
+def take_first(parts: list[bytes]) -> bytes:
+    return parts[0]
+
+
+def concatenate(parts: list[bytes]) -> bytes:
+    """Join arrays. Of other replies, return the first."""
+    if parts[0][0] not in b"*~%":
+        return parts[0]
+    if all(part[:1] == b"*" for part in parts):
+        return b"".join(chain_arrays(parts, {}))
+    return write_items([item for part in parts for item in read_items(part)])
+
+
+def chain_arrays(parts: list[bytes], rests: dict[int, list[bytes]]) -> list[bytes]:
+    """Return the chunks of one array with the items of all. ``rests`` continue ``parts``."""
+    count = 0
+    chunks: list[bytes] = []
+    for number, part in enumerate(parts):
+        if part != SKIPPED:
+            head, _, items = part.partition(b"\r\n")
+            count += max(int(head[1:]), 0)
+            chunks += [items, *rests.get(number, ())]
+    return [b"*%d\r\n" % count, *chunks]
+
+
+def merge_logical_and(parts: list[bytes]) -> bytes:
+    """Return the least number, or the least of each position in arrays."""
+    if parts[0][0] != ord("*"):
+        return merge_min(parts)
+    return write_items(
+        [merge_min(list(each)) for each in zip(*map(read_items, parts), strict=True)]
+    )
+
+
+def merge_union(parts: list[bytes]) -> bytes:
+    return write_items(list(dict.fromkeys(item for part in parts for item in read_items(part))))
+
+
+def merge_counts(parts: list[bytes]) -> bytes:
+    """Add the numbers that follow the names, which are the same in all parts."""
+    columns = list(zip(*map(read_items, parts), strict=True))
+    return write_items(
+        [merge_sum(list(column)) if at % 2 else column[0] for at, column in enumerate(columns)],
+        parts[0],
+    )
+
+
+def merge_subscribers(parts: list[bytes]) -> bytes:
+    """Merge PUBSUB NUMSUB. A subscriber to keyspace events is at every master, and counts once."""
+    items = read_items(merge_counts(parts))
+    counts = list(zip(*map(read_items, parts), strict=True))
+    for at in range(1, len(items), 2):
+        if read_text(items[at - 1]).startswith(EVENT_CHANNELS):
+            repeated = (len(parts) - 1) * min(map(read_number, counts[at]))
+            items[at] = write_number(read_number(items[at]) - repeated)
+    return write_items(items, parts[0])
+
+
+def merge_patterns(parts: list[bytes]) -> bytes:
+    """Merge PUBSUB NUMPAT, for which the nodes give a router the digests of their patterns."""
+    return write_number(len({item for part in parts for item in read_items(part)}))
+
+
+def choose_any(parts: list[bytes]) -> bytes:
+    found = [part for part in parts if part not in NULLS]
+    return random.choice(found) if found else parts[0]
+
+
+MERGES: Final[dict[str, Merge]] = {
+    "agg_sum": merge_sum,
+    "agg_min": merge_min,
+    "agg_max": merge_max,
+    "agg_logical_and": merge_logical_and,
+    "all_succeeded": take_first,
+    "one_succeeded": take_first,
+}
+
+
+def find_merge(command: Command, default: Merge) -> Merge:
+    """Return how the command's tips say that replies are merged."""
+    for tip in command.spec.tips:
+        if tip.startswith("response_policy:"):
+            return MERGES.get(tip.partition(":")[2], default)
+    return default

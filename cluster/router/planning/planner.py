@@ -1,0 +1,188 @@
+"""Chooses the plan of a command, on its own or within a transaction or a script."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from sentrio.cluster.machine.transactions.coordinator import AttemptFailed
+from sentrio.cluster.machine.transactions.messages import CHECK, DEFER, READ, WRITE, StepRefused
+from sentrio.cluster.machine.transactions.steps import (
+    Execution,
+    Finish,
+    Plan,
+    StepContext,
+    reply_with,
+)
+from sentrio.cluster.router.planning import keys
+from sentrio.cluster.router.planning.broadcasts import Broadcasts
+from sentrio.cluster.router.planning.cursors import SCANS, ScanStep
+from sentrio.cluster.router.planning.elements import ELEMENT_PLANS, has_total_limit
+from sentrio.cluster.router.planning.merging import Merge, take_first
+from sentrio.cluster.router.upstream.dispatcher import Dispatcher
+from sentrio.node.engine import command as commands
+from sentrio.node.engine.command import Command
+from sentrio.node.protocol.number import parse_integer
+from sentrio.node.protocol.slots import key_slot
+
+FLUSHES: Final = (b"flushall", b"flushdb")
+# Commands that see all keys of a shard. BGSAVE does so at one instant for all, if these are locked.
+LISTINGS: Final = (b"dbsize", b"keys", b"randomkey", b"bgsave")
+NO_MIGRATE: Final = (
+    b"-CROSSSLOT MIGRATE changes another server, so it cannot be a part of a transaction over "
+    b"several slots. Send it on its own, for the keys of one slot.\r\n"
+)
+
+
+def is_script(command: Command) -> bool:
+    """Return whether a command is EVAL, FCALL or one of their relatives."""
+    return command.flags & commands.NO_MANDATORY_KEYS != 0
+
+
+def is_setting(command: Command) -> bool:
+    """Return whether a command concerns no data, and is sent after the commit."""
+    if command.spec.keys or command.name in LISTINGS:
+        return False
+    return command.flags & commands.ADMIN != 0 or command.name.startswith((b"script|", b"acl|"))
+
+
+def find_positions(command: Command, argv: list[bytes]) -> list[int]:
+    """Return the positions of a request's keys. A malformed one has none: a node refuses it."""
+    try:
+        return command.key_positions(argv)
+    except ValueError:
+        return []
+
+
+def lock_keys(execution: Execution, command: Command, argv: list[bytes]) -> list[int]:
+    """Lock the slots of a request's keys, and return the keys' positions."""
+    try:
+        found = command.keys_with_flags(argv)
+    except ValueError:
+        return []
+    is_read = command.flags & commands.READONLY != 0 and not _may_write(command)
+    # XREADGROUP declares that it only reads its keys.
+    has_sources = not is_read and not all("RO" in flags for _, flags in found)
+    for at, flags in found:
+        execution.lock(key_slot(argv[at]), not is_read and not (has_sources and "RO" in flags))
+    return [at for at, _ in found]
+
+
+def _may_write(command: Command) -> bool:
+    """Return whether a command may be logged. PFCOUNT is, when it caches its result."""
+    return command.flags & (commands.WRITE | commands.MAY_REPLICATE) != 0
+
+
+class Planner:
+    """Makes plans. ``plan_script`` makes those of scripts, which in turn call :meth:`plan`."""
+
+    def __init__(
+        self,
+        dispatcher: Dispatcher,
+        broadcasts: Broadcasts,
+        plan_script: Callable[[Execution, Command, list[bytes]], Plan],
+    ) -> None:
+        self._dispatcher = dispatcher
+        self._broadcasts = broadcasts
+        self._plan_script = plan_script
+
+    def plan(self, execution: Execution, command: Command, argv: list[bytes]) -> Plan:
+        """Return the plan of any command that does not concern the client's connection."""
+        if is_script(command):
+            execution.is_private = True
+            return (yield from self._plan_script(execution, command, argv))
+        if command.name == b"migrate":
+            raise StepRefused(NO_MIGRATE)
+        positions = lock_keys(execution, command, argv)
+        if execution.read_keys is not None and command.flags & commands.READONLY:
+            execution.read_keys += [argv[at] for at in positions]
+        if command.name == b"scan" or command.name in FLUSHES or command.name in LISTINGS:
+            if self._dispatcher.list_importers():  # steps find a master by its slots
+                raise AttemptFailed(False)
+        if command.name in SCANS:
+            return self._scan(execution, command, argv)
+        if is_setting(command):
+            # It runs after the commit, when a denial could no longer abort the transaction.
+            slot = execution.find_any_slot()
+            execution.lock(slot, False)
+            yield from execution.run([execution.make(CHECK, argv, slot)])
+        if not positions:
+            return self._plan_keyless(execution, command, argv)
+        patterns = keys.find_sort_patterns(command, argv)
+        if patterns:
+            return (yield from keys.plan_sort(execution, command, argv, patterns))
+        slot = key_slot(argv[positions[0]])
+        if all(key_slot(argv[at]) == slot for at in positions[1:]):
+            return _defer(execution, WRITE if _may_write(command) else READ, argv, slot)
+        return (yield from _plan_slots(execution, command, argv, positions))
+
+    def _scan(self, execution: Execution, command: Command, argv: list[bytes]) -> Finish:
+        scan = ScanStep(self._dispatcher, command, argv)
+        step = execution.make(READ, scan.argv, scan.slot)
+        if command.name == b"scan":
+            step.is_global = True
+            execution.lock_shard(scan.slot, False)
+        execution.defer(step)
+        return lambda: scan.rewrite_reply(step.reply, step.origin)
+
+    def _plan_keyless(self, execution: Execution, command: Command, argv: list[bytes]) -> Finish:
+        if command.name == b"select":
+            return self._select(execution, argv)
+        is_global = command.name in FLUSHES or command.name in LISTINGS
+        slots = [key_slot(argv[1]) if command.name == b"spublish" else execution.find_any_slot()]
+        merge: Merge = take_first
+        if is_global or self._broadcasts.is_broadcast(command):
+            parts, merge = self._broadcasts.fan_out(command, argv)
+            slots = [slot for slot, _ in parts] or slots
+        is_write = _may_write(command)
+        steps = [execution.make(DEFER if is_write else READ, argv, slot) for slot in slots]
+        for step in steps:
+            # Passwords must not reach the log of a prepared transaction.
+            if is_setting(command):
+                step.is_write = True
+                execution.send_afterwards(step)
+                continue
+            if is_global:
+                step.is_global = True
+                execution.lock_shard(step.slots[0], is_write)
+            else:
+                execution.lock(step.slots[0], False)
+            execution.defer(step)
+        return keys.merge_replies(steps, merge)
+
+    def _select(self, execution: Execution, argv: list[bytes]) -> Finish:
+        """Let a node reply, and use the database for the next steps if it can exist."""
+        finish = _defer(execution, READ, argv, execution.find_any_slot())
+        index = parse_integer(argv[1])
+        if index is not None and 0 <= index < len(self._dispatcher.engine.keyspace.databases):
+            old = execution.context
+            execution.context = StepContext(index, old.protocol, old.user, old.password)
+        return finish
+
+
+def _defer(execution: Execution, kind: bytes, argv: list[bytes], slot: int) -> Finish:
+    step = execution.make(kind, argv, slot)
+    execution.defer(step)
+    return lambda: step.reply
+
+
+def _plan_slots(
+    execution: Execution, command: Command, argv: list[bytes], positions: list[int]
+) -> Plan:
+    """Return the plan of a command whose keys are in several slots."""
+    end = positions[-1] + command.spec.keys[0].step
+    if command.name in (b"mset", b"msetnx", b"msetex") and end > len(argv):
+        check = execution.make(CHECK, argv, key_slot(argv[1]))
+        yield from execution.run([check])  # for the error
+        return reply_with(check.reply)
+    is_conditional = command.name == b"msetnx" or (
+        command.name == b"msetex" and any(word.upper() in (b"NX", b"XX") for word in argv[end:])
+    )
+    if is_conditional:
+        return (yield from keys.plan_conditional_set(execution, command, argv, positions))
+    if keys.is_divisible(command):
+        return keys.divide(execution, command, argv, positions)
+    plan = ELEMENT_PLANS.get(command.name)
+    if plan is not None and not has_total_limit(command, argv, positions):
+        return (yield from plan(execution, command, argv, positions))
+    return (yield from keys.plan_on_copies(execution, command, argv, []))

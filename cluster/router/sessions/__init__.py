@@ -1,0 +1,13 @@
+"""The clients' side of the router: their requests, in their order, and their connection state.
+
+:mod:`.guard` classifies a request, and calls one handler. Handlers never call the guard: they
+forward or postpone the request through its :class:`..client.Client`.
+
+- :mod:`.auth_gate`, :mod:`.logins` and :mod:`.rights`: passwords, identities and the ACL.
+- :mod:`.ordering`: which requests wait for the client's earlier ones.
+- :mod:`.cross_slot` and :mod:`.transactions`: requests with keys in several slots, and MULTI.
+- :mod:`.broadcasting` and :mod:`.scans`: requests for all masters, at once or in turn.
+- :mod:`.blocking`: blocking commands.
+- :mod:`.subscriptions`, :mod:`.duplicates` and :mod:`.caching`: pub/sub and client-side caching.
+- :mod:`.unsupported`: the commands that are refused.
+"""

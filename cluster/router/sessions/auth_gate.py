@@ -1,0 +1,82 @@
+"""Requires clients of `sentrio router` to authenticate.
+
+The engine enforces this as on a node, with the same limits for unauthenticated clients. This module
+only decides whether a password is required: by the router's `requirepass`, or by the nodes.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from sentrio.cluster.router.client import Client
+from sentrio.cluster.router.upstream.dispatcher import Dispatcher
+from sentrio.node.acl.user import User
+from sentrio.node.acl.users import DEFAULT
+from sentrio.node.config.syntax import decode
+from sentrio.node.protocol.replies import ERROR
+
+if TYPE_CHECKING:
+    from sentrio.node.engine.session import Session
+    from sentrio.node.services.clients.connection import Connections
+
+
+class AuthGate:
+    """Tells the router's engine whether a password is required, and which clients logged in."""
+
+    def __init__(self, dispatcher: Dispatcher, connections: Connections) -> None:
+        self._dispatcher = dispatcher
+        self._connections = connections
+        self._config = dispatcher.engine.config
+        self._default = dispatcher.engine.users.default
+
+    def set_password_required(self, requires_password: bool) -> None:
+        """Require a password if the nodes do. Already admitted clients stay authenticated."""
+        if self._config.text("requirepass") or self._default.needs_no_password != requires_password:
+            return
+        self._default.needs_no_password = not requires_password
+        if requires_password:
+            for session in self._dispatcher.engine.sessions.values():
+                client = session.promises
+                if isinstance(client, Client) and not (client.user or client.password):
+                    session.authenticated = client.is_admitted and self._dispatcher.was_open
+        self._connections.update_all_gates()
+
+    def translate(self, user: bytes, password: bytes) -> tuple[bytes, bytes] | None:
+        """Return the credentials to use at the nodes, or None if `requirepass` rejects them.
+
+        The default user logs in to the nodes with `masterauth`, unless `masteruser` names another
+        user. AUTH with a user name also succeeds at nodes that require no password.
+        """
+        config = self._config
+        if not config.text("requirepass") or user not in (b"", DEFAULT):
+            return user, password
+        if not self._default.accepts(password):
+            return None
+        is_default = config.raw_bytes("masteruser") in (b"", DEFAULT)
+        return DEFAULT, (config.raw_bytes("masterauth") if is_default else b"") or password
+
+    def follow_password(self, argv: list[bytes], wire: bytes) -> bytes:
+        """Adopt the `requirepass` that CONFIG SET has given the nodes. Return ``wire``."""
+        values = dict(zip(map(bytes.lower, argv[2::2]), argv[3::2], strict=False))
+        if b"requirepass" in values and wire[0] != ERROR:
+            self.adopt_password(values[b"requirepass"])
+        return wire
+
+    def adopt_password(self, password: bytes) -> None:
+        """Use the nodes' new `requirepass`, unless the router logs in as another user."""
+        config = self._config
+        if config.raw_bytes("masteruser") not in (b"", DEFAULT):
+            return
+        own, upstream = config.text("requirepass"), config.text("masterauth")
+        names = ["masterauth"] if upstream or not own else []
+        if own and upstream in ("", own):  # otherwise the router has a password of its own
+            names.append("requirepass")
+        config.set([(name, decode(password)) for name in names])
+
+    def admit(self, session: Session, name: bytes) -> None:
+        """Mark a client as authenticated after a node has accepted its credentials."""
+        user = self._default
+        if name not in (b"", DEFAULT):
+            user = User(name)  # for CLIENT LIST and KILL; its rights are checked elsewhere
+            user.allow_everything()
+        self._connections.log_in(session, user)

@@ -1,0 +1,185 @@
+"""Intercepts requests in the engine, classifies each once, and passes it to its handler.
+
+The guard runs at the routing stage. Where a node would reply MOVED, it forwards the request to the
+slot's owner, and reserves a place for the reply in the client's output.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.cluster.mode.routing import FIRST, find_kind
+from sentrio.cluster.router.call import MULTI_SLOT, NO_SLOT, Call, is_local
+from sentrio.cluster.router.client import Client, Handler, Handlers
+from sentrio.cluster.router.sessions.blocking import BlockingRouter
+from sentrio.cluster.router.sessions.broadcasting import Broadcasting
+from sentrio.cluster.router.sessions.cross_slot import CrossSlotRequests
+from sentrio.cluster.router.sessions.logins import Logins
+from sentrio.cluster.router.sessions.ordering import claim_keys, must_follow
+from sentrio.cluster.router.sessions.rights import Rights
+from sentrio.cluster.router.sessions.transactions import TransactionRouter
+from sentrio.node.engine.admission import NEVER_QUEUED, SUBSCRIBED_ALLOWED
+from sentrio.node.engine.command import (
+    BLOCKING,
+    MODULE,
+    Command,
+)
+from sentrio.node.engine.proxies import ROUTER_NAME
+from sentrio.node.engine.session import GATE_MULTI, GATE_NO_TOUCH, GATE_SUBSCRIBED, Session
+from sentrio.node.protocol import refusals
+from sentrio.node.protocol.resp import NO_REPLY, QUEUED, Error, Reply
+from sentrio.node.protocol.slots import key_slot
+
+MAX_UNREAD_BYTES: Final = 1024 * 1024  # of replies. With more, a client's requests are held back
+
+
+# All that routers send each other. Their connections are not listed, so they may do nothing else.
+PEER_COMMANDS: Final = frozenset(
+    (
+        *(b"client|kill", b"client|list", b"client|pause", b"client|unblock", b"client|unpause"),
+        *(b"hello", b"monitor", b"reset"),
+    )
+)
+
+
+class _Route:
+    """How the requests of one command are routed.
+
+    - ``handler``: None if the router's engine executes them.
+    - ``is_simple``: their first argument is the only key, and they go to its owner as they are.
+    - ``is_checked``: a node may not get them as they are, so the router checks the user's rights.
+    """
+
+    __slots__ = ("handler", "is_simple", "is_checked")
+
+    def __init__(self, handler: Handler | None, is_simple: bool, is_checked: bool) -> None:
+        self.handler = handler
+        self.is_simple = is_simple
+        self.is_checked = is_checked
+
+
+class RouterGuard:
+    """Routes the requests of all clients. ``handlers`` must be complete before the first one."""
+
+    def __init__(
+        self,
+        handlers: Handlers,
+        logins: Logins,
+        rights: Rights,
+        transactions: TransactionRouter,
+        cross_slot: CrossSlotRequests,
+        broadcasting: Broadcasting,
+        blocking: BlockingRouter,
+    ) -> None:
+        self.is_fully_ordered = False  # router-order full
+        self._handlers = handlers
+        self._logins = logins
+        self._rights = rights
+        self._transactions = transactions
+        self._cross_slot = cross_slot
+        self._broadcasting = broadcasting
+        self._blocking = blocking
+        self._routes: dict[Command, _Route] = {}
+
+    def admit(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
+        """Return None if the router's engine executes the request, an error, NO_REPLY or QUEUED."""
+        client = session.promises
+        if not isinstance(client, Client):
+            return None
+        route = self._routes.get(command)
+        if route is None:
+            route = self._routes[command] = self._classify(command)
+        call = client.resumed
+        if (
+            route.is_simple
+            and call is None
+            and not session.gate
+            and client.pool_is_current
+            and len(client.claimed) == 0
+            and not self.is_fully_ordered
+            and client.count < client.window
+            and session.out_size < MAX_UNREAD_BYTES
+        ):
+            client.send(command, argv, key_slot(argv[1]))
+            return NO_REPLY
+        client.resumed = None
+        if call is None or call.argv is not argv:
+            call = Call(command, argv)
+        return self._route(client, call, route)
+
+    def _classify(self, command: Command) -> _Route:
+        if command.name in self._handlers:
+            return _Route(self._handlers[command.name], False, True)
+        if is_local(command):
+            return _Route(None, False, True)
+        if command.flags & BLOCKING:
+            return _Route(self._blocking.route, False, True)
+        return _Route(self._route_by_keys, find_kind(command) == FIRST, False)
+
+    def _route(self, client: Client, call: Call, route: _Route) -> Reply:
+        session, command = client.session, call.command
+        gate = session.gate
+        if route.is_checked or gate & GATE_MULTI or call.slot == MULTI_SLOT:
+            denial = self._rights.check(client, call)
+            if denial is not None:
+                if type(denial) is Error and command.name == b"exec":
+                    self._transactions.end_watches(client)  # the engine discards the transaction
+                return denial
+        if gate & GATE_MULTI and command.name not in NEVER_QUEUED:
+            return QUEUED  # by the engine
+        if gate & GATE_SUBSCRIBED and session.protocol == 2:
+            if command.name not in SUBSCRIBED_ALLOWED:
+                return None
+        if client.count >= client.window:
+            return client.wait_for_window(call)
+        if client.is_fenced and client.count:
+            return client.wait_for_replies(call)
+        client.is_fenced = False
+        if session.out_size >= MAX_UNREAD_BYTES:
+            return client.wait_until_drained(call)
+        if not client.pool_is_current:
+            refusal = self._choose_pool(client, call)
+            if refusal is not None:
+                return refusal
+        handler = route.handler
+        if handler is None:
+            return None
+        if must_follow(client, call, self.is_fully_ordered):
+            return client.wait_for_replies(call)
+        if not client.count:
+            client.claimed.clear()
+        if not claim_keys(client.claimed, session, command, call.argv):
+            return client.wait_for_replies(call)
+        return handler(client, call)
+
+    def _choose_pool(self, client: Client, call: Call) -> Reply:
+        """Give the client the connections for its identity. Return None to go on."""
+        session = client.session
+        is_peer = session.is_proxy and session.info.name == ROUTER_NAME
+        if is_peer and call.command.name not in PEER_COMMANDS:
+            return Error(refusals.RESERVED_NAME)
+        if not client.is_admitted:
+            refusal = self._logins.check_admission(client, call)
+            if refusal is not None:
+                return refusal
+        if client.caching_request:
+            client.note_request(call.command, call.argv)
+        if client.tracker is not None or client.watched or session.gate & GATE_NO_TOUCH:
+            pool = client.get_own_pool()
+        else:
+            pool = client.dispatcher.find_pool(client.identity)
+        if pool is not client.pool and client.count:
+            return client.wait_for_replies(call)
+        client.pool = pool
+        client.pool_is_current = client.is_admitted and not (client.caching_request or is_peer)
+        return None
+
+    def _route_by_keys(self, client: Client, call: Call) -> Reply:
+        if call.slot == MULTI_SLOT:
+            return self._cross_slot.route(client, call)
+        if call.slot == NO_SLOT:
+            if self._broadcasting.broadcasts.is_broadcast(call.command):
+                return self._broadcasting.broadcast(client, call)
+            if call.command.flags & MODULE:
+                return self._blocking.forward_alone(client, call)
+        return client.forward(call, call.slot)

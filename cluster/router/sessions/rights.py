@@ -1,0 +1,299 @@
+"""Enforces the ACL for the requests that no node sees as the client has sent them.
+
+A node checks every request that it gets, and the router sends most requests on as they are. The
+exceptions are commands that the router executes itself (PING, SELECT, CLIENT), commands that it
+queues in MULTI, and requests that it splits among slots. For those, the router reads the user's
+rules from a node with ACL GETUSER, and applies them with the same code as a node.
+
+The copy of the rules is read again:
+
+- before a denial, and before an administrative command, so that both follow the current rules,
+- after the client has logged in, and after this router has passed on a change of users,
+- otherwise when it is older than MAX_RULES_AGE_NS. A request waits for that only briefly, so that
+  PING and the transactions of healthy shards do not depend on a node that hangs.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from sentrio.cluster.router.call import Call
+from sentrio.cluster.router.client import Client, PostponedCall
+from sentrio.cluster.router.encoded import NULLS, read_items, read_pairs, read_text
+from sentrio.cluster.router.sessions.broadcasting import Broadcasting
+from sentrio.cluster.router.upstream.dispatcher import Dispatcher
+from sentrio.cluster.router.upstream.identity import Identity
+from sentrio.node.acl.selector import RuleError, Selector
+from sentrio.node.acl.user import Denial, User
+from sentrio.node.acl.users import DEFAULT, find_context, find_database
+from sentrio.node.engine.command import ADMIN, NO_AUTH, Command
+from sentrio.node.protocol import refusals
+from sentrio.node.protocol.number import parse_integer
+from sentrio.node.protocol.replies import ERROR
+from sentrio.node.protocol.resp import NO_REPLY, Error, Reply, encode, encode_error
+from sentrio.node.protocol.retries import DENIALS
+from sentrio.node.services.access.log import AclLog
+from sentrio.node.services.clients.connection import WRONG_PASSWORD
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from sentrio.node.engine.session import Session
+    from sentrio.node.server.server import Server
+
+MAX_RULES_AGE_NS: Final = 100_000_000
+MAX_WAIT_NS: Final = 100_000_000  # for rules that are merely old
+USER_CHANGES: Final = (b"acl|setuser", b"acl|deluser", b"acl|load")
+NO_LOGIN: Final = Error(b"NOAUTH Authentication required.")
+# The errors of a node that does not show users to the router. All others are temporary.
+UNREADABLE: Final = (*DENIALS, b"-ERR unknown")
+
+
+class UserRules:
+    """The router's copy of one user. Times are monotonic nanoseconds.
+
+    - ``wire``: the node's reply to ACL GETUSER; empty until there is one.
+    - ``user``: the result of parsing it; None if the user does not exist.
+    - ``serial``, ``asked_ns``: the number and the time of the request that ``wire`` answers.
+    - ``refresh_ns``: when the unanswered request for ``waits`` was sent, or None.
+    """
+
+    __slots__ = ("wire", "user", "serial", "asked_ns", "refresh_ns", "waits")
+
+    def __init__(self) -> None:
+        self.wire = b""
+        self.user: User | None = None
+        self.serial = 0
+        self.asked_ns = 0
+        self.refresh_ns: int | None = None
+        self.waits: list[PostponedCall] = []
+
+
+class Rights:
+    """Checks requests of the clients of `sentrio router`. ``log`` has the router's denials."""
+
+    def __init__(self, server: Server, dispatcher: Dispatcher, broadcasting: Broadcasting) -> None:
+        self.log = AclLog(server)
+        self._dispatcher = dispatcher
+        self._engine = server.engine
+        self._pool = self._dispatcher.open_pool(Identity(b"", b"", 2, 0))
+        self._pool.is_recorded = False
+        self._rules: dict[bytes, UserRules] = {}  # by name
+        self._serial = 0
+        self._has_warned = False
+        broadcasting.reply_filters |= dict.fromkeys(USER_CHANGES, self._forget_all)
+        broadcasting.own_parts[b"acl|log"] = self._report_denials
+
+    def log_in(self, user: bytes, password: bytes) -> None:
+        """Set the router's own login for new connections."""
+        self._pool.identity = Identity(user if password else b"", password, 2, 0)
+
+    def check(self, client: Client, call: Call) -> Reply:
+        """Return None if the client's user may send a request, and otherwise the error.
+
+        Return NO_REPLY if a node has to be asked first. The request is then routed again.
+        """
+        command = call.command
+        if command.flags & NO_AUTH:
+            return None
+        session = client.session
+        name = client.user or DEFAULT
+        rules = self._find_rules(name)
+        is_current, call.has_current_rules = call.has_current_rules, False
+        if is_current and call.rules_error:
+            # After a refused MULTI, the commands behind it would run outside a transaction.
+            if command.name == b"multi":
+                return None
+            if session.transaction is None:  # otherwise the error makes the transaction fail
+                client.note_failure(command, encode_error(call.rules_error))
+            return Error(call.rules_error)
+        if not rules.wire or (not is_current and (client.is_new_login or command.flags & ADMIN)):
+            return self._wait_for_current(client, call, rules)
+        if not is_current and self._must_wait(client, rules):
+            rules.waits.append(client.postpone(call))
+            return NO_REPLY
+        user = rules.user
+        if user is None:
+            error = Error(WRONG_PASSWORD)
+        elif not user.is_open and self._lacks_login(client):
+            error = NO_LOGIN
+        else:
+            denial = user.check(command, call.argv, find_database(session))
+            if denial is None and command.name == b"exec" and not user.unlimited:
+                denial = _check_transaction(user, session)
+            if denial is None:
+                return None
+            if is_current:
+                self.log.note_denial(session, denial, find_context(session))
+            error = Error(b"NOPERM " + denial.explain(name))
+        return error if is_current else self._wait_for_current(client, call, rules)
+
+    def _lacks_login(self, client: Client) -> bool:
+        """Return whether a client has neither logged in, nor been let in without a password."""
+        if client.user or client.password:
+            return False
+        return not (client.is_admitted and self._dispatcher.was_open)
+
+    # Reading the rules.
+
+    def _wait_for_current(self, client: Client, call: Call, rules: UserRules) -> Reply:
+        client.is_new_login = False
+        self._ask(
+            client.user or DEFAULT,
+            client.home_slot,
+            partial(_finish_wait, client.postpone(call), rules),
+            client,
+        )
+        return NO_REPLY
+
+    def _must_wait(self, client: Client, rules: UserRules) -> bool:
+        """Return whether rules are too old to be used. Read them again before that happens."""
+        now_ns = self._engine.ended_ns
+        age_ns = now_ns - rules.asked_ns
+        if age_ns < MAX_RULES_AGE_NS // 2:
+            return False
+        refresh_ns = rules.refresh_ns
+        if refresh_ns is None:
+            refresh_ns = now_ns
+            self._refresh(client.user or DEFAULT, client.home_slot)
+        is_pending = rules.refresh_ns is not None  # a request can fail at once
+        return is_pending and age_ns >= MAX_RULES_AGE_NS and now_ns - refresh_ns < MAX_WAIT_NS
+
+    def _ask(
+        self,
+        name: bytes,
+        slot: int,
+        on_reply: Callable[[bytes], None],
+        sender: Client | None = None,
+    ) -> None:
+        """Read a user's rules from the owner of a slot, and pass on its reply afterwards."""
+        self._serial += 1
+        rules, serial, asked_ns = self._find_rules(name), self._serial, self._engine.ended_ns
+
+        def take(wire: bytes) -> None:
+            if wire[0] != ERROR and serial > rules.serial:
+                if wire != rules.wire:
+                    rules.user = parse_user(wire, self._engine.table.list_originals())
+                rules.wire, rules.serial, rules.asked_ns = wire, serial, asked_ns
+            elif wire.startswith(UNREADABLE):
+                rules.wire = b""
+                self._warn(wire)
+            on_reply(wire)
+
+        self._dispatcher.ask(self._pool, [b"ACL", b"GETUSER", name], slot, take, True, sender)
+
+    def _warn(self, wire: bytes) -> None:
+        if wire.startswith(b"-NOPERM") and not self._has_warned:
+            self._has_warned = True
+            self._engine.log.warning(
+                "The router refuses PING, MULTI and the other requests that it checks itself, "
+                "because its user may not read the rights of clients. Give that user +acl|getuser."
+            )
+
+    def _refresh(self, name: bytes, slot: int) -> None:
+        """Read a user's rules for all clients."""
+        rules = self._find_rules(name)
+        rules.refresh_ns = self._engine.ended_ns
+        self._ask(name, slot, partial(_finish_refresh, rules))
+
+    def _find_rules(self, name: bytes) -> UserRules:
+        rules = self._rules.get(name)
+        if rules is None:
+            rules = self._rules[name] = UserRules()
+        return rules
+
+    def tick(self, now_ns: int) -> None:
+        """Let requests go on with old rules if the node that was asked does not answer."""
+        if DEFAULT not in self._rules and self._dispatcher.owners[0] is not None:
+            # In an outage, the tools find the nodes by INFO router, perhaps without a login.
+            self._refresh(DEFAULT, 0)
+        for rules in self._rules.values():
+            if rules.refresh_ns is not None and now_ns - rules.refresh_ns >= MAX_WAIT_NS:
+                _release(rules)
+
+    def _forget_all(self, argv: list[bytes], wire: bytes) -> bytes:
+        for rules in self._rules.values():
+            _release(rules)
+        self._rules = {}
+        return wire
+
+    def _report_denials(self, client: Client, argv: list[bytes]) -> bytes:
+        """Return the router's part of ACL LOG, for a request that the nodes have accepted."""
+        reply = self.log.execute(client.session, argv)
+        return encode(reply, client.session.protocol)
+
+
+def _check_transaction(user: User, session: Session) -> Denial | None:
+    """Return a right that the session's transaction needs, but its user has lost since MULTI.
+
+    A node that denied MULTI would execute the queued commands one by one, and ignore WATCH.
+    """
+    transaction = session.transaction
+    if transaction is None or transaction.has_failed:
+        return None
+    database = session.db.index
+    multi = session.engine.table.find([b"MULTI"])
+    denial = user.check(multi, [b"MULTI"], database) if isinstance(multi, Command) else None
+    for queued in transaction.queue:
+        denial = denial or user.check(queued.command, queued.argv, database)
+        if queued.command.name == b"select":
+            index = parse_integer(queued.argv[1])
+            database = database if index is None or index < 0 else index
+    return denial
+
+
+def _finish_refresh(rules: UserRules, wire: bytes) -> None:
+    rules.refresh_ns = None
+    _release(rules)
+
+
+def _finish_wait(postponed: PostponedCall, rules: UserRules, wire: bytes) -> None:
+    """Route a request again. After a temporary error, old rules do for most commands."""
+    error = b""
+    if wire.startswith(UNREADABLE):
+        error = refusals.RULES_UNREADABLE % wire[1:-2]
+    elif wire[0] == ERROR and (not rules.wire or postponed.call.command.flags & ADMIN):
+        error = wire[1:-2]
+    _resume(postponed, error)
+
+
+def _release(rules: UserRules) -> None:
+    waits, rules.waits = rules.waits, []
+    for postponed in waits:
+        _resume(postponed, b"")
+
+
+def _resume(postponed: PostponedCall, error: bytes) -> None:
+    postponed.call.has_current_rules = True
+    postponed.call.rules_error = error
+    postponed.resume()
+
+
+def parse_user(wire: bytes, commands: Mapping[bytes, Command]) -> User | None:
+    """Return the rights in a reply to ACL GETUSER, without name and passwords. None: no such user.
+
+    Rules about commands that are not among ``commands`` are left out.
+    """
+    if wire in NULLS:
+        return None
+    fields = read_pairs(wire)
+    flags = [read_text(flag) for flag in read_items(fields[b"flags"])]
+    parsed = User(b"")
+    parsed.enabled = b"on" in flags
+    parsed.needs_no_password = b"nopass" in flags
+    others = map(read_pairs, read_items(fields[b"selectors"]))
+    parsed.selectors = [_parse_selector(each, commands) for each in (fields, *others)]
+    return parsed.copy()  # which derives the shortcuts from the selectors
+
+
+def _parse_selector(fields: dict[bytes, bytes], commands: Mapping[bytes, Command]) -> Selector:
+    selector = Selector()
+    if b"databases" in fields:
+        selector.apply(b"resetdbs", commands)
+    for name in (b"commands", b"keys", b"channels", b"databases"):
+        for rule in read_text(fields[name]).split() if name in fields else ():
+            with contextlib.suppress(RuleError):
+                selector.apply(rule, commands)
+    return selector

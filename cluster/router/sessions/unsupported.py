@@ -1,0 +1,75 @@
+"""The commands that a router refuses, also inside a transaction.
+
+Clients that detect a cluster by CLUSTER, ASKING, READONLY or READWRITE know the error of a server
+without cluster mode.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from sentrio.cluster.router.call import Call
+from sentrio.cluster.router.client import Client, Handlers
+from sentrio.node.config.router import concerns_routing
+from sentrio.node.engine.command import Command, Group
+from sentrio.node.protocol import refusals
+from sentrio.node.protocol.resp import Error, Reply
+
+if TYPE_CHECKING:
+    from sentrio.node.engine.session import Session
+
+CLUSTER_GROUP: Final = Group("cluster")
+CLUSTER_COMMANDS: Final = (b"cluster", b"asking", b"readonly", b"readwrite")
+# Commands that concern a single node, or would change the state of a shared connection.
+UNSHAREABLE: Final = frozenset(
+    (
+        *(b"failover", b"hotkeys|get", b"hotkeys|reset", b"hotkeys|start", b"hotkeys|stop"),
+        *(b"psync", b"replconf", b"replicaof", b"script|debug", b"shutdown", b"slaveof", b"sync"),
+        *(b"module|load", b"module|loadex", b"module|unload", b"module|restore", b"trimslots"),
+    )
+)
+NO_SWAP: Final = Error(refusals.NO_SWAPDB)
+NOT_CONFIGURABLE: Final = Error(refusals.ROUTER_NOT_CONFIGURABLE)
+NO_CLUSTER: Final = Error(
+    b"ERR This instance has cluster support disabled, because it is a router. Send this command "
+    b"to a node's own port."
+)
+
+
+def make_refusing_handlers() -> Handlers:
+    """Return the handlers of the commands that are always refused."""
+    return dict.fromkeys((*UNSHAREABLE, *CLUSTER_COMMANDS, b"swapdb"), _refuse_call)
+
+
+def _refuse_call(client: Client, call: Call) -> Reply:
+    error = find_refusal(call.command, call.argv)
+    return error or Error(refusals.CONCERNS_ONE_NODE % call.command.name)
+
+
+def find_refusal(command: Command, argv: list[bytes]) -> Error | None:
+    """Return the error for a request that no node may get, also inside a transaction."""
+    if command.name == b"swapdb":
+        return NO_SWAP
+    if command.name in CLUSTER_COMMANDS:
+        return NO_CLUSTER
+    if command.name == b"config|set":
+        if any(concerns_routing(name.decode("latin-1")) for name in argv[2::2]):
+            return NOT_CONFIGURABLE
+    return None
+
+
+def refuse(ctx: Session, argv: list[bytes]) -> Reply:
+    """Reply with the error."""
+    return NO_CLUSTER
+
+
+# The router's own requests are looked up in the same table. Without `may_replicate`, it would take
+# CLUSTER TRANSACTION for a read, and send a commit again instead of asking for its reply.
+for name in CLUSTER_COMMANDS:
+    CLUSTER_GROUP.command(
+        name.decode(),
+        -2 if name == b"cluster" else 1,
+        "noscript loading stale" + (" may_replicate" if name == b"cluster" else ""),
+        since="3.0.0",
+        summary="Refused by a router.",
+    )(refuse)

@@ -1,0 +1,448 @@
+"""A connection to a node, which carries the requests of many clients.
+
+Requests are queued, and sent together at the end of the hub's batch, or earlier if they are many.
+Replies come in the order of the requests, and are passed on as they are.
+
+After a refusal a connection is *stopped*: it sends nothing more until all that it has sent is
+answered. Then the dispatcher gets the refused and the queued requests at once, in their order.
+
+A node with synchronous replication records the replies to writes
+(`docs/internals/exactly-once.md`). The connection is then a *stream*, in which both sides count the
+replies.
+"""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from mypy_extensions import i64
+
+from sentrio.cluster.router.upstream.errors import DISCARDED
+from sentrio.cluster.router.upstream.node import UNKNOWN, UpstreamNode
+from sentrio.cluster.router.upstream.request import DEFERRED, Request, Sender
+from sentrio.node.engine.engine import Engine
+from sentrio.node.engine.promises import SUPPRESSED
+from sentrio.node.engine.recording import STREAM_ENDED
+from sentrio.node.engine.session import LARGE_REPLY
+from sentrio.node.protocol import refusals
+from sentrio.node.protocol.replies import ERROR, PUSH, MalformedReply, ReplySplitter
+from sentrio.node.protocol.resp import encode_error
+from sentrio.node.protocol.retries import NOT_EXECUTED, UNCONFIRMED
+from sentrio.node.server.barriers import BARRIER_ROUTER
+from sentrio.node.server.hub import Hub
+from sentrio.node.system.poller import READABLE, WRITABLE
+
+if TYPE_CHECKING:
+    import socket
+
+    from sentrio.node.system.wire import Wire
+
+READ_BYTES: Final = 64 * 1024
+# Flush at this many queued requests, so that the node can start before the batch ends.
+FLUSH_THRESHOLD: Final = 128
+# How many answered requests are removed from a list at once.
+MAX_ANSWERED: Final = 1024
+NOT_REPLICATED: Final = b"-" + refusals.NOT_REPLICATED
+ROLE_CHANGED: Final = encode_error(STREAM_ENDED.text)
+# A stream's replies are acknowledged after this many, or this many bytes, or this long a silence.
+ACK_INTERVAL_REPLIES: Final = 512
+ACK_INTERVAL_BYTES: Final = 256 * 1024
+ACK_IDLE_NS: Final = 1_000_000_000
+
+
+class Transport:
+    """What all connections share: the event loop, and the list of those with requests to send."""
+
+    __slots__ = ("engine", "hub", "to_flush", "origin")
+
+    def __init__(self, engine: Engine, hub: Hub) -> None:
+        self.engine = engine
+        self.hub = hub
+        self.to_flush: list[PipelinedConnection] = []
+        self.origin = UNKNOWN  # the server whose replies are being passed on
+        hub.barriers.add(BARRIER_ROUTER, self.flush)
+
+    def flush(self) -> None:
+        """Send what is queued. The hub calls this before it sends the replies of a batch."""
+        if self.to_flush:
+            to_flush = self.to_flush
+            self.to_flush = []
+            for connection in to_flush:
+                connection.flush()
+
+    def report_bug(self) -> None:
+        """Count and log the exception that is being handled."""
+        self.engine.statistics.unexpected += 1
+        self.engine.log.unexpected_error("the router", traceback.format_exc())
+
+
+class PipelinedConnection:
+    """The socket to a node, with its unanswered requests. A subclass handles failures."""
+
+    __slots__ = (
+        "target",
+        "transport",
+        "sock",
+        "process",
+        "is_closed",
+        "is_stopped",
+        "refused",
+        "executed_while_stopped",
+        "queue",
+        "_sent",
+        "_answered",
+        "_removed",
+        "last_read_ns",
+        "release",
+        "splitter",
+        "_wire",
+        "_fd",
+        "_flush_scheduled",
+        "_unsent",
+        "stream",
+        "is_outdated",
+        "_extra_replies",
+        "_acknowledged",
+        "_unacknowledged_bytes",
+        "_reads_end",
+    )
+
+    def __init__(self, transport: Transport, target: UpstreamNode) -> None:
+        self.target = target
+        self.transport = transport
+        self.sock: socket.socket | None = None
+        self.process = UNKNOWN
+        self.is_closed = False
+        self.is_stopped = False
+        # While it is stopped: the refused requests with their errors, and those executed since.
+        self.refused: list[tuple[Request, bytes]] = []
+        self.executed_while_stopped: list[Request] = []
+        self.queue: list[Request] = []  # not sent yet
+        # Sent, at least in part. The first `_answered` have their reply, and are soon removed.
+        self._sent: list[Request] = []
+        self._answered: i64 = 0
+        self._removed = 0  # how many requests have left `_sent`
+        self.last_read_ns = 0  # when the node last sent anything, or had nothing to answer
+        self.release: Callable[[], None] | None = None  # closes what else belongs to the socket
+        self.splitter = ReplySplitter()
+        self._wire: Wire | None = None
+        self._fd = -1
+        self._flush_scheduled = False  # the transport will call `flush`
+        self._unsent: memoryview | None = None  # what the socket has not accepted yet
+        self.stream = b""  # the node's ID for it; empty if the node does not record replies
+        self.is_outdated = False  # the node refuses requests for data, and demands a new connection
+        self._extra_replies = 0  # those of the handshake and of groups, beyond one per request
+        self._acknowledged = 0  # the number of replies that the node may forget
+        self._unacknowledged_bytes = 0
+        self._reads_end = 0  # the count of requests up to the last one sent that may only read
+
+    @property
+    def is_busy(self) -> bool:
+        """True if any request has no reply yet."""
+        return len(self.queue) > 0 or self._answered < len(self._sent) or self.is_stopped
+
+    @property
+    def memory(self) -> int:
+        """The bytes of encoded requests that are unsent, and of the reply that is incomplete."""
+        return (0 if self._unsent is None else len(self._unsent)) + self.splitter.size
+
+    def find_slots(self) -> set[int]:
+        """Return the slots of all requests that have not been executed yet."""
+        slots = {request.slot for request in self._sent[self._answered :] + self.queue}
+        return slots | {request.slot for request, _ in self.refused}
+
+    def take_queue(self) -> list[Request]:
+        """Remove and return the requests that were not sent."""
+        queue = self.queue
+        self.queue = []
+        return queue
+
+    def get_running(self) -> Request | None:
+        """Return the first request that was sent and not answered."""
+        return self._sent[self._answered] if self._answered < len(self._sent) else None
+
+    def take_sent(self) -> list[Request]:
+        """Remove and return the requests that were sent and not answered."""
+        sent = self._sent[self._answered :]
+        self._sent = []
+        self._answered = 0
+        return sent
+
+    # The stream.
+
+    def open_stream(self, stream: bytes, received: int) -> None:
+        """Note the node's ID for this connection, and how many replies have followed it."""
+        self.stream = stream
+        self._extra_replies = self._acknowledged = received
+
+    @property
+    def received(self) -> int:
+        """The index in the stream of the first reply to the first unanswered request."""
+        return self._removed + self._answered + self._extra_replies
+
+    def acknowledge_if_idle(self, now_ns: int) -> None:
+        """Let the node forget the last replies, if no request has come to carry that message."""
+        if self.stream and self.received > self._acknowledged and not self.is_busy:
+            if now_ns - self.last_read_ns > ACK_IDLE_NS:
+                self.post(self._make_acknowledgement([]))
+                self._acknowledged += 1  # its own reply needs none
+
+    def _make_acknowledgement(self, kept: list[int]) -> Request:
+        self._acknowledged = self.received
+        self._unacknowledged_bytes = 0
+        argv = [b"CLUSTER", b"COMPLETIONS", b"ACK", b"%d" % self._acknowledged]
+        if kept:
+            argv += [b"KEEP", *[b"%d" % index for index in kept]]
+        request = Request(argv, 0, True, 0)
+        request.pinned = True
+        return request
+
+    def _prepare_stream(self) -> None:
+        """Put an acknowledgement before the queued requests, if one is due."""
+        has_reads = has_pipelined_writes = False
+        for request in self.queue:
+            request.is_kept = False  # it may have been, on another connection
+            if request.is_retryable:
+                has_reads = True
+                continue
+            if request.group is not None:
+                has_reads = True
+            if request.sender is not None and request.sender.count > 1:
+                has_pipelined_writes = True
+        if has_reads:
+            self._reads_end = self._removed + len(self._sent) + len(self.queue) + 1
+        if has_pipelined_writes and self._reads_end > self._removed + self._answered:
+            kept = self._find_exposed_reads()
+            if kept:
+                self._prepend(self._make_acknowledgement(kept))
+                return
+        if (
+            self.received - self._acknowledged >= ACK_INTERVAL_REPLIES
+            or self._unacknowledged_bytes >= ACK_INTERVAL_BYTES
+        ):
+            self._prepend(self._make_acknowledgement([]))
+
+    def _prepend(self, request: Request) -> None:
+        self.queue.insert(0, request)
+
+    def _find_exposed_reads(self) -> list[int]:
+        """Return the indices of unanswered reads that a queued write of their client follows.
+
+        They could not be repeated after that write. The indices allow for one more request before
+        the queue.
+        """
+        requests = self._sent[self._answered :] + self.queue
+        first_queued = len(requests) - len(self.queue)
+        index = self.received + 1
+        for request in requests:
+            index += request.reply_count
+        kept: list[int] = []
+        writers: dict[int, list[Sender]] = {}  # by slot
+        for at in range(len(requests) - 1, -1, -1):
+            request = requests[at]
+            if at == first_queued - 1:
+                index -= 1
+            sender = request.sender
+            if sender is not None and sender.count > 1:
+                senders = writers.get(request.slot)
+                is_followed = senders is not None and sender in senders
+                if is_followed and (request.is_retryable or request.group is not None):
+                    if not request.is_kept:
+                        request.is_kept = True
+                        kept.append(index - 1)
+                elif at >= first_queued and not request.is_retryable and not is_followed:
+                    writers.setdefault(request.slot, []).append(sender)
+            index -= request.reply_count
+        return kept
+
+    # Sending and receiving.
+
+    def post(self, request: Request) -> None:
+        """Queue a request. It is sent with others, at the end of the batch or before."""
+        self.queue.append(request)
+        if len(self.queue) == FLUSH_THRESHOLD:
+            self.flush()
+        elif not self._flush_scheduled:
+            self._flush_scheduled = True
+            self.transport.to_flush.append(self)
+
+    def begin(self, sock: socket.socket, wire: Wire) -> None:
+        """Start using the socket, whose handshake is complete."""
+        self.sock = sock
+        self.target.is_lost = False
+        self.splitter.keeps_chunks = True
+        self._wire = wire
+        self._fd = sock.fileno()
+        hub = self.transport.hub
+        hub.event_handlers[self._fd] = self.handle_events
+        hub.poller.register(self._fd, READABLE)
+
+    def flush(self) -> None:
+        """Send what is queued, as far as the socket accepts it."""
+        self._flush_scheduled = False
+        wire = self._wire
+        if wire is None or self._unsent is not None or not self.queue or self.is_stopped:
+            return
+        if self._answered == len(self._sent):
+            self.last_read_ns = self.transport.engine.ended_ns
+        if self.stream:
+            self._prepare_stream()
+        data = b"".join([request.encode() for request in self.queue])
+        self._sent.extend(self.queue)
+        self.queue.clear()
+        try:
+            sent = wire.send(data)
+        except (BlockingIOError, InterruptedError):
+            sent = 0
+        except OSError:
+            return  # the poller reports it
+        if sent < len(data):
+            self._unsent = memoryview(data)[sent:]
+            self.transport.hub.poller.modify(self._fd, READABLE | WRITABLE)
+
+    def handle_events(self, events: int) -> None:
+        """Handle what the poller reports."""
+        wire = self._wire
+        if wire is None:
+            return
+        try:
+            if events & WRITABLE:
+                self._transmit(wire)
+            if events != WRITABLE:
+                data = wire.receive(READ_BYTES)
+                if not data:
+                    self.fail()
+                else:
+                    self._take(data)
+        except (BlockingIOError, InterruptedError):
+            pass
+        except (OSError, MalformedReply):
+            self.fail()
+        except Exception:  # a bug must not end the server
+            self.transport.report_bug()
+            self.fail()
+        if self.transport.to_flush:
+            self.transport.flush()
+
+    def _transmit(self, wire: Wire) -> None:
+        unsent = self._unsent
+        if unsent is None:
+            return
+        try:
+            sent = wire.send(unsent)
+        except (BlockingIOError, InterruptedError):
+            return  # keep reading replies, or the node will stop reading requests
+        self._unsent = unsent[sent:] if sent < len(unsent) else None
+        if self._unsent is None:
+            self.transport.hub.poller.modify(self._fd, READABLE)
+            self.flush()
+
+    def _take(self, data: bytes) -> None:
+        self.last_read_ns = self.transport.engine.ended_ns
+        self._unacknowledged_bytes += len(data)
+        self.transport.origin = self.process
+        sent = self._sent
+        at: i64 = self._answered
+        replies = self.splitter.feed(data)
+        chunks = self.splitter.chunks
+        if chunks is not None:
+            self.splitter.chunks = None
+            if chunks[0][0] in (PUSH, ERROR) or at >= len(sent) or not sent[at].takes_chunks:
+                replies[0] = b"".join(chunks)
+                chunks = None
+        for wire in replies:
+            kind = wire[0]
+            if kind == PUSH:
+                self._take_push(wire)
+                continue
+            if at >= len(sent):
+                raise MalformedReply("a reply without a request")
+            request = sent[at]
+            if request.group is not None:
+                wire = request.group.add(wire)
+                if not wire:
+                    continue
+                kind = wire[0]
+            if kind == ERROR and self.stream and wire.startswith(NOT_REPLICATED):
+                self.fail()  # the shard's records will tell
+                return
+            if request.group is not None:
+                self._extra_replies += len(request.group.replies) - 1
+            at += 1
+            self._answered = at
+            if kind == ERROR and (
+                wire.startswith(NOT_EXECUTED)
+                or (request.is_retryable and wire.startswith(UNCONFIRMED))
+            ):
+                self.is_stopped = True
+                self.is_outdated = self.is_outdated or wire == ROLE_CHANGED
+                if request.is_repeatable(wire):
+                    self.refused.append((request, wire))
+                    continue
+            elif self.is_stopped:
+                self.executed_while_stopped.append(request)
+            # What a stream's node has acknowledged survives it, so WAIT need not know.
+            if not request.is_retryable and request.sender is not None and not self.stream:
+                request.sender.wrote[self.target] = self.last_read_ns
+            if chunks is not None:
+                request.answer_in_chunks(chunks)
+                chunks = None
+            elif kind == ERROR and request.is_ticket(wire):
+                self._take_ticket(request, wire[len(DEFERRED) : -2], sent[at:] + self.queue)
+            else:
+                request.answer(wire)
+            if self.is_closed:
+                return
+        if 8 * at >= len(sent) or at > MAX_ANSWERED:
+            del sent[:at]
+            self._removed += at
+            self._answered = 0
+        if self.splitter.size > LARGE_REPLY:
+            self._limit_reply()
+        self._after_replies()
+
+    def _limit_reply(self) -> None:
+        """Discard the incomplete reply if it will not be delivered to a client."""
+        splitter = self.splitter
+        if splitter.is_push or self._answered == len(self._sent):
+            return
+        request = self._sent[self._answered]
+        sender, receiver = request.sender, request.receiver
+        if (
+            request.index == SUPPRESSED
+            or (sender is not None and not sender.admit(splitter.size))
+            or (receiver is not None and not receiver.admit(splitter.size))
+        ):
+            splitter.discard(DISCARDED)
+
+    def close(self) -> None:
+        """Close the connection, and forget its requests."""
+        if self.is_closed:
+            return
+        self.is_closed = True
+        if self.sock is not None:
+            hub = self.transport.hub
+            hub.poller.unregister(self._fd)
+            del hub.event_handlers[self._fd]
+            self.sock.close()
+            self._wire = None
+        if self.release is not None:
+            self.release()
+
+    def fail(self) -> None:
+        """Close the broken connection, and reroute its requests."""
+        raise NotImplementedError
+
+    def _take_push(self, wire: bytes) -> None:
+        """Take a push message."""
+        raise NotImplementedError
+
+    def _take_ticket(self, request: Request, ticket: bytes, later: list[Request]) -> None:
+        """Take over a slow read. ``later`` are the requests behind it on this connection."""
+        raise NotImplementedError
+
+    def _after_replies(self) -> None:
+        """Continue after all replies that have arrived were passed on."""
+        raise NotImplementedError

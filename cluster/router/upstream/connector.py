@@ -1,0 +1,165 @@
+"""Opens a connection to a node: verifies the node's identity, logs in, and hands it to the hub."""
+
+from __future__ import annotations
+
+import socket
+from functools import partial
+from typing import Any, Final
+
+import trio
+
+from sentrio.cluster.router.encoded import NULLS, read_text
+from sentrio.cluster.router.upstream.discovery import Discovery
+from sentrio.cluster.router.upstream.dispatcher import Dispatcher
+from sentrio.cluster.router.upstream.errors import NO_ACCESS
+from sentrio.cluster.router.upstream.node import UNKNOWN
+from sentrio.cluster.router.upstream.pool import Upstream
+from sentrio.cluster.router.upstream.probe import LoginDenied, NotSentrio
+from sentrio.cluster.router.upstream.request import Request
+from sentrio.node.client.errors import Unreachable
+from sentrio.node.engine.suspension import BUSY
+from sentrio.node.protocol import refusals
+from sentrio.node.protocol.replies import ERROR, MalformedReply
+from sentrio.node.protocol.resp import encode_error, encode_request
+from sentrio.node.system.network import CONNECT_TIMEOUT_SECONDS, Network
+from sentrio.node.system.wire import SocketWire
+
+READ_BYTES: Final = 4096
+OPEN_STREAM: Final = [b"CLUSTER", b"COMPLETIONS", b"OPEN"]
+# Commands that masters accept even while a script is running.
+URGENT: Final = frozenset((b"script|kill", b"function|kill", b"function|stats"))
+
+
+class Connector:
+    """Opens the connections of pools."""
+
+    def __init__(self, dispatcher: Dispatcher, discovery: Discovery, network: Network) -> None:
+        self._dispatcher = dispatcher
+        self._discovery = discovery
+        self._network = network
+
+    async def open(self, upstream: Upstream) -> None:
+        """Connect to a node, verify its identity, and pass the connection to the hub."""
+        target = upstream.target
+        try:
+            # Requests are waiting, so the TLS handshake does not get its usual time.
+            with trio.fail_after(2 * CONNECT_TIMEOUT_SECONDS):
+                stream = await self._network.connect(
+                    target.host, target.port, "", CONNECT_TIMEOUT_SECONDS
+                )
+        except (OSError, trio.TooSlowError):
+            upstream.fail()
+            return
+        close = partial(_close, stream)
+        try:
+            upstream.process = await self._discovery.identify(target)
+            with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
+                refusal = await _handshake(self._dispatcher, stream, upstream)
+                if not refusal and upstream.process is UNKNOWN:
+                    await _serve_urgent(stream, upstream)
+                    refusal = encode_error(BUSY.text)
+        except LoginDenied:
+            refusal = NO_ACCESS
+        except NotSentrio:
+            refusal = encode_error(refusals.NOT_A_SENTRIO_NODE % str(target).encode())
+        except (Unreachable, OSError, MalformedReply, trio.BrokenResourceError, trio.TooSlowError):
+            close()
+            upstream.fail()
+            return
+        except BaseException:
+            close()
+            raise
+        sock = self._network.share_socket(stream)
+        if refusal or upstream.is_closed or sock is None:
+            close()
+            if refusal:
+                upstream.refuse(refusal)
+            return
+        upstream.release = close
+        upstream.begin(sock, self._open_wire(sock))
+
+    def _open_wire(self, sock: socket.socket) -> Any:
+        # The descriptor of an encrypted connection must not be read directly.
+        return (
+            self._dispatcher.hub.open_wire(sock)
+            if type(sock) is socket.socket
+            else SocketWire(sock)
+        )
+
+
+def _close(stream: Any) -> None:
+    """Close a stream's socket at once, below any encryption."""
+    stream.socket.close()
+
+
+async def _handshake(dispatcher: Dispatcher, stream: trio.abc.Stream, upstream: Upstream) -> bytes:
+    """Send the connection's setup requests. Return the first error, or empty bytes.
+
+    HELLO is always sent, to prove that the node is alive. A proxy such as Docker's accepts
+    connections for a dead node, and writes sent there could not be retried safely.
+    """
+    pool = upstream.pool
+    requests = pool.identity.handshake_requests()
+    setup = list(pool.setup_requests)
+    if pool.prepare is not None:
+        setup.append(await pool.prepare(upstream.target))
+    is_anonymous = not (pool.identity.user or pool.identity.password)
+    is_plain = len(requests) == 1 and not setup and pool.identity.protocol == 2
+    if is_anonymous and dispatcher.engine.config.boolean("tls-cluster"):
+        requests.insert(0, [b"RESET"])  # undoes an automatic login by the router's certificate
+    if pool.is_recorded and upstream.process is not UNKNOWN:
+        replies = await _exchange(stream, upstream, [*requests, OPEN_STREAM, *setup])
+        opened = replies.pop(len(requests))
+        if opened in NULLS:
+            upstream.is_outdated = True
+        elif opened[0] != ERROR:
+            upstream.open_stream(read_text(opened), len(setup))
+    else:
+        replies = await _exchange(stream, upstream, requests + setup)
+    requests += setup
+    # With BCAST, messages may follow at once. The splitter keeps the beginning of the last one.
+    for wire in replies[len(requests) :]:
+        if pool.on_push is not None and not upstream.is_closed:
+            pool.on_push(wire)
+    refusal = next((reply for reply in replies if reply[0] == ERROR), b"")
+    if is_plain and refusal.startswith(b"-NOAUTH"):
+        return b""  # each request gets the usual text for that
+    if refusal.startswith(b"-ERR max number of clients"):
+        return encode_error(refusals.NODE_IS_FULL)  # the client's own connection stays open
+    if is_anonymous and not refusal:
+        dispatcher.was_open = True
+    return refusal
+
+
+async def _serve_urgent(stream: trio.abc.Stream, upstream: Upstream) -> None:
+    """Send only the queued requests needed to kill a script, and pass on their replies.
+
+    A node that is busy with a script cannot be identified, so no other request may be sent to it.
+    """
+    while not upstream.is_closed:
+        request = next(filter(_is_urgent, upstream.queue), None)
+        if request is None:
+            return
+        replies = await _exchange(stream, upstream, [request.argv])
+        if request in upstream.queue:
+            upstream.queue.remove(request)
+            request.answer(replies[0])
+
+
+def _is_urgent(request: Request) -> bool:
+    words = [word.lower() for word in request.argv[:2]]
+    return request.group is None and (words[0] == b"auth" or b"|".join(words) in URGENT)
+
+
+async def _exchange(
+    stream: trio.abc.Stream, upstream: Upstream, requests: list[list[bytes]]
+) -> list[bytes]:
+    """Send requests, and return their replies with any messages that have arrived behind them."""
+    await stream.send_all(b"".join(map(encode_request, requests)))
+    replies: list[bytes] = []
+    while len(replies) < len(requests):
+        data = await stream.receive_some(READ_BYTES)
+        if not data:
+            raise OSError("connection closed")
+        replies += upstream.splitter.feed(bytes(data))
+    return replies

@@ -1,0 +1,337 @@
+"""Topology discovery: fetches the slot map, and verifies which node is at an address.
+
+An address may be reused by a node of another cluster. The router therefore sticks to the first
+cluster that it reached, and recognizes it by its node IDs.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from collections.abc import Collection, Iterable
+from typing import TYPE_CHECKING, Final, Protocol
+
+import trio
+
+from sentrio.cluster.router.upstream.dispatcher import Dispatcher
+from sentrio.cluster.router.upstream.errors import NO_ACCESS
+from sentrio.cluster.router.upstream.node import ServerInstance, UpstreamNode
+from sentrio.cluster.router.upstream.probe import (
+    ForeignNode,
+    LoginDenied,
+    NotSentrio,
+    UpstreamProbe,
+)
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply
+from sentrio.node.client.errors import Unreachable
+from sentrio.node.client.login import Credentials
+from sentrio.node.client.topology import NodeLine, View, parse_slot_map
+from sentrio.node.protocol.slots import SLOTS
+
+if TYPE_CHECKING:
+    from sentrio.node.system.log import Log
+    from sentrio.node.system.network import Connector
+
+# The normal interval between slot map refreshes, and the minimum unless a request is waiting.
+REFRESH_INTERVAL_SECONDS: Final = 5.0
+MIN_REFRESH_INTERVAL_SECONDS: Final = 0.05
+# After a quiet time, this many refreshes may follow at a shorter interval. They cover a failover.
+BURST_REFRESHES: Final = 25
+BURST_INTERVAL_SECONDS: Final = 0.01
+QUIET_SECONDS: Final = 0.25
+AUTH_CHECK_INTERVAL_SECONDS: Final = (
+    1.0  # minimum interval between checks whether the nodes require a password
+)
+
+LOGIN_REMEDY: Final = (
+    "Restart the router with the nodes' password as requirepass, or with a user that has all "
+    "rights as masteruser and masterauth."
+)
+
+
+class PasswordListener(Protocol):
+    """Learns of changes to the nodes' password."""
+
+    def set_password_required(self, requires_password: bool) -> None:
+        """Note whether the nodes require a password of new clients."""
+
+    def adopt_password(self, password: bytes) -> None:
+        """Use the `requirepass` that the nodes have got through another router."""
+
+
+class Discovery:
+    """Keeps the dispatcher informed about the owners of all slots.
+
+    CLUSTER SLOTS names the nodes as redirections do, so both lead to the same connections.
+    """
+
+    def __init__(
+        self,
+        dispatcher: Dispatcher,
+        network: Connector,
+        log: Log,
+        seeds: Iterable[Address],
+        password_listener: PasswordListener,
+    ) -> None:
+        self._dispatcher = dispatcher
+        self._network = network
+        self._log = log
+        self._seeds = [dispatcher.find_target(*address) for address in seeds]
+        self._credentials = Credentials()
+        self._probes: dict[UpstreamNode, UpstreamProbe] = {}  # the node to ask next comes first
+        # The IDs of the masters with slots, and of them and their replicas.
+        self._masters: set[str] = set()
+        self._members: set[str] = set()
+        self._lines: list[NodeLine] = []  # of the view that the slot map comes from
+        self._refresh_requested = trio.Event()
+        self._logged_errors: dict[UpstreamNode, str] = {}  # what was last logged about each node
+        self.known = trio.Event()  # set once the cluster has answered
+        self._password_listener = password_listener
+        self._auth_check_due = -math.inf
+
+    def refresh_soon(self) -> None:
+        """Schedule an early refresh, because a redirect or failure suggests a stale slot map."""
+        self._refresh_requested.set()
+
+    def log_in(self, credentials: Credentials) -> None:
+        """Use other credentials for all connections from now on."""
+        self._credentials = credentials
+        for target in list(self._probes):
+            self._forget(target)
+        self.refresh_soon()
+
+    def find_probe(self, target: UpstreamNode) -> UpstreamProbe:
+        """Return the router's own connection to a node."""
+        probe = self._probes.get(target)
+        if probe is None:
+            clock = self._dispatcher.engine.clock
+            probe = UpstreamProbe(target, self._network, self._credentials, clock, self._is_ours)
+            self._probes[target] = probe
+        return probe
+
+    async def identify(self, target: UpstreamNode) -> ServerInstance:
+        """Return the server at an address. Raises Unreachable, also if it is not one of ours."""
+        try:
+            return await self.find_probe(target).identify()
+        except Unreachable as error:
+            self._log_error(target, error)
+            raise
+
+    def _is_ours(self, view: View) -> bool:
+        """Return whether a node's CLUSTER NODES describes this router's cluster.
+
+        One replica in common is not enough: it may have been reset, and have joined another.
+        """
+        listed = view.lines.keys()
+        return bool(listed & self._masters) or 2 * len(listed & self._members) >= len(self._members)
+
+    async def run(self) -> None:
+        """Refresh the slot map periodically and on demand."""
+        dispatcher = self._dispatcher
+        burst = 0  # the refreshes since the last quiet time
+        try:
+            while True:
+                self._refresh_requested = trio.Event()
+                waiting = len(dispatcher.refresh_waiters)
+                await self._refresh()
+                # The refreshes that follow a failover must not wait for the former master.
+                if waiting or not burst or dispatcher.list_importers():
+                    await self._find_importers()
+                dispatcher.finish_refresh(waiting)
+                ended = trio.current_time()
+                with trio.move_on_after(REFRESH_INTERVAL_SECONDS):
+                    await self._refresh_requested.wait()
+                burst = 0 if trio.current_time() - ended > QUIET_SECONDS else burst + 1
+                if not dispatcher.refresh_waiters:
+                    self._refresh_requested = trio.Event()
+                    is_burst = burst < BURST_REFRESHES
+                    interval = BURST_INTERVAL_SECONDS if is_burst else MIN_REFRESH_INTERVAL_SECONDS
+                    await self._pause(ended + interval)
+        finally:
+            for probe in self._probes.values():
+                probe.close()
+
+    async def _pause(self, deadline: float) -> None:
+        """Wait until the deadline, or until a request waits for the nodes' answer."""
+        with trio.move_on_at(deadline):
+            while not self._dispatcher.refresh_waiters:
+                await self._refresh_requested.wait()
+                self._refresh_requested = trio.Event()
+
+    async def _refresh(self) -> None:
+        """Ask one node after the other until one answers that belongs to a healthy majority.
+
+        If there is no such node, use the view that knows the latest promotions and slot moves.
+        """
+        for target in self._seeds:
+            self.find_probe(target)
+        fallbacks: list[tuple[UpstreamNode, View, Reply]] = []
+        is_denied = False
+        for probe in sorted(self._probes.values(), key=lambda probe: probe.target.silent_since_ns):
+            target = probe.target
+            if target.silent_since_ns and fallbacks:
+                break
+            if self._probes.get(target) is not probe:
+                continue  # the credentials have changed
+            try:
+                view, slots, is_healthy = await probe.refresh()
+            except Unreachable as error:
+                self._log_error(target, error)
+                if isinstance(error, LoginDenied):
+                    is_denied = True
+                    await self._check_auth(probe)
+            else:
+                await self._check_auth(probe)
+                if is_healthy and view.has_majority():
+                    self._apply_view(target, view, slots)
+                    return
+                fallbacks.append((target, view, slots))
+            if target in self._probes:
+                self._probes[target] = self._probes.pop(target)  # all others are asked before it
+        if fallbacks:
+            answering = {view.own.id for _, view, _ in fallbacks}
+            self._apply_view(*max(fallbacks, key=lambda each: _sum_epochs(each[1])), answering)
+        else:
+            self._dispatcher.refusal = NO_ACCESS if is_denied else b""
+            self.refresh_soon()
+
+    async def _find_importers(self) -> None:
+        """Ask the masters without slots whether they import keys. Only they know their open slots.
+
+        The keys of others do not count: a master that has been replaced still has its shard's.
+        """
+        masters = self._dispatcher.slotless_masters
+
+        async def ask(target: UpstreamNode) -> None:
+            with contextlib.suppress(Unreachable):
+                own = (await self.find_probe(target).refresh())[0].own
+                # It is the first to know that the move has ended.
+                former = [line.epoch for line in self._lines if line.slots & own.slots]
+                masters[target] = own.epoch > max(former) if former else bool(own.importing)
+
+        if masters:
+            async with trio.open_nursery() as nursery:
+                for target in masters:
+                    nursery.start_soon(ask, target)
+
+    async def _check_auth(self, probe: UpstreamProbe) -> None:
+        """Follow changes of the nodes' password, unless that was done a moment ago."""
+        if trio.current_time() < self._auth_check_due:
+            return
+        self._auth_check_due = trio.current_time() + AUTH_CHECK_INTERVAL_SECONDS
+        credentials = self._credentials
+        is_default = credentials.user == "default"
+        with contextlib.suppress(Unreachable):
+            is_required, is_wrong = await probe.try_password(
+                credentials.password if is_default else ""
+            )
+            self._password_listener.set_password_required(is_required)
+            if is_default and is_wrong and (password := await probe.fetch_shared_password()):
+                if await self._is_accepted(password) and self._credentials is credentials:
+                    self._log.notice("Adopting the requirepass that was set through another router")
+                    self._password_listener.adopt_password(password)
+
+    async def _is_accepted(self, password: bytes) -> bool:
+        """Return whether no master refuses a password. One may have got it at its own port."""
+        for _, master in self._dispatcher.masters():
+            with contextlib.suppress(Unreachable):
+                if (
+                    not master.is_failed
+                    and (await self.find_probe(master).try_password(password))[1]
+                ):
+                    return False
+        return True
+
+    def _log_error(self, target: UpstreamNode, error: Unreachable) -> None:
+        """Log an error once. After startup, a node that is merely down is not logged."""
+        if not self.known.is_set() or isinstance(error, LoginDenied | ForeignNode | NotSentrio):
+            if self._logged_errors.get(target) != str(error):
+                self._logged_errors[target] = str(error)
+                text = str(error)
+                if isinstance(error, LoginDenied):
+                    text = f"{text.rstrip('.')}. {LOGIN_REMEDY}"
+                self._log.warning(f"Cannot ask the cluster: {text}")
+
+    def _forget(self, target: UpstreamNode) -> None:
+        probe = self._probes.pop(target)
+        self._logged_errors.pop(target, None)
+        if not probe.is_busy:
+            probe.close()
+
+    def _apply_view(
+        self, asked: UpstreamNode, view: View, reply: Reply, answering: Collection[str] = ()
+    ) -> None:
+        """Apply a node's replies to CLUSTER NODES and CLUSTER SLOTS.
+
+        A minority of the masters cannot declare a node failed. In its view, a suspected node counts
+        as failed unless it is among ``answering``, the IDs of the nodes that the router reaches.
+        """
+        dispatcher = self._dispatcher
+        lines = self._lines = list(view.lines.values())
+        masters = {line.id for line in lines if line.slots}
+        if masters:
+            self._masters = masters
+            self._members = masters | {line.id for line in lines if line.master in masters}
+        failed = {line.id for line in lines if "fail" in line.flags}
+        if not view.has_majority():
+            failed |= {line.id for line in lines if line.is_failing and line.id not in answering}
+        owners: list[UpstreamNode | None] = [None] * SLOTS
+        found: dict[str, UpstreamNode] = {}  # by ID
+        for first, last, nodes in parse_slot_map(reply, asked.host):
+            for address in nodes:
+                if not address.port:
+                    continue
+                target = dispatcher.find_target(*address)
+                target.node_id = address.node_id
+                target.is_failed = address.node_id in failed
+                found[address.node_id] = target
+                self.find_probe(target)
+                if address is nodes[0]:
+                    owners[first : last + 1] = [target] * (last + 1 - first)
+        unlisted = self._find_unlisted(asked, view, found, failed)
+        dispatcher.slotless_masters = {
+            target: dispatcher.slotless_masters.get(target, False)
+            for target, line in sorted(unlisted.items(), key=lambda item: item[1].id)
+            if line.is_master and not line.is_failing
+        }
+        listed = {*found.values(), *dispatcher.slotless_masters}
+        for target, probe in list(self._probes.items()):
+            if not (target in listed or target in self._seeds or probe.is_busy):
+                self._forget(target)
+        dispatcher.refusal = b""
+        owning = set(owners)
+        everyone = dict.fromkeys([*found.values(), *unlisted])
+        dispatcher.slotless_nodes = [target for target in everyone if target not in owning]
+        dispatcher.assign(owners)
+        if not self.known.is_set():
+            self.known.set()
+            self._log.notice(f"The cluster has {len(owning - {None})} masters with slots")
+
+    def _find_unlisted(
+        self, asked: UpstreamNode, view: View, found: dict[str, UpstreamNode], failed: set[str]
+    ) -> dict[UpstreamNode, NodeLine]:
+        """Return the nodes that CLUSTER SLOTS leaves out. ``found`` has the others by ID.
+
+        These are masters without slots, and replicas that have failed or have no data yet.
+        """
+        lines = view.lines.values()
+        by_name = any(line.hostname == found[line.id].host for line in lines if line.id in found)
+        listed = set(found.values())
+        unlisted: dict[UpstreamNode, NodeLine] = {}
+        # Another node may have taken a failed node's address. The live node's state wins.
+        for line in sorted(lines, key=lambda line: line.id not in failed):
+            if line.id in found or not line.is_usable:
+                continue
+            host = (line.hostname if by_name else "") or line.host or asked.host
+            target = self._dispatcher.find_target(host, line.port)
+            if target not in listed:
+                target.is_failed = line.id in failed
+                target.node_id = line.id
+                unlisted[target] = line
+        return unlisted
+
+
+def _sum_epochs(view: View) -> int:
+    """Return the sum of all slots' config epochs, which each promotion and slot move increases."""
+    return sum(line.epoch * line.slots.bit_count() for line in view.lines.values())

@@ -1,0 +1,30 @@
+"""The encoded errors with which the router answers a request that no node has answered."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.node.protocol import refusals
+from sentrio.node.protocol.resp import encode_error
+
+UNBOUND: Final = b"-CLUSTERDOWN Hash slot not served\r\n"
+SKIPPED: Final = b"-CLUSTERDOWN The master has failed\r\n"
+UNCERTAIN: Final = encode_error(refusals.CONNECTION_LOST)
+OVERTAKEN: Final = encode_error(refusals.OVERTAKEN)
+DROPPED: Final = (
+    b"-CLUSTERDOWN The command was not executed, because the client closed the connection while "
+    b"a shard had no master\r\n"
+)
+RUNAWAY: Final = encode_error(refusals.RUNAWAY_SCRIPT)
+TOO_MANY_SLOW_READS: Final = encode_error(refusals.TOO_MANY_SLOW_READS)
+CONNECTION_KEEPS_CLOSING: Final = encode_error(refusals.CONNECTION_KEEPS_CLOSING)
+# Stands for a reply that was not kept, because no client will get it.
+DISCARDED: Final = encode_error(refusals.REPLY_OVER_CLIENT_LIMIT)
+NO_ACCESS: Final = encode_error(refusals.ROUTER_LOGIN_DENIED)
+TIMED_OUT: Final = (
+    b"-CLUSTERDOWN The request has keys in several slots, and was not executed within "
+    b"router-timeout. A shard has no master, or a slot is locked or open for a migration. See "
+    b"`sentrio cluster check`.\r\n"
+)
+# Unlike the others, this text is not encoded.
+NO_NODE: Final = b"CLUSTERDOWN No node answers, and only a node can check the user's rights"

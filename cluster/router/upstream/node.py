@@ -1,0 +1,52 @@
+"""What the router knows about a node, and about the process at its address."""
+
+from __future__ import annotations
+
+from typing import Final
+
+
+class UpstreamNode:
+    """A node's address and health. Times are monotonic nanoseconds.
+
+    - ``is_lost``: the last connection attempt failed.
+    - ``is_failed``: the cluster has flagged it FAIL, or would have with a majority of masters.
+    - ``is_importing``: an ASK redirect named it, and it has not gained or lost a slot since.
+    - ``silent_since_ns``: since when it has not answered probes; 0 while it answers.
+    - ``broken_ns``: when a connection to it last broke, or it lost its last slot.
+    """
+
+    __slots__ = (
+        "host",
+        "port",
+        "node_id",
+        "is_lost",
+        "is_failed",
+        "is_importing",
+        "silent_since_ns",
+        "broken_ns",
+    )
+
+    def __init__(self, host: str, port: int) -> None:
+        self.host = host
+        self.port = port
+        self.node_id = ""  # as of the last slot map
+        self.is_lost = False
+        self.is_failed = False
+        self.is_importing = False
+        self.silent_since_ns = 0
+        self.broken_ns = 0
+
+    def __repr__(self) -> str:
+        return f"{self.host}:{self.port}"
+
+
+class ServerInstance:
+    """The server behind a connection. ``run_id`` changes with each of its restarts."""
+
+    __slots__ = ("run_id",)
+
+    def __init__(self, run_id: str) -> None:
+        self.run_id = run_id
+
+
+UNKNOWN: Final = ServerInstance("")

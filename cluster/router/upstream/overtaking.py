@@ -1,0 +1,89 @@
+"""Finds the requests that cannot be retried without breaking their client's order.
+
+A node executes the rest of a pipeline after ASK, and a broken connection may have carried a write
+behind a read. A request that was overtaken in this way fails, because retrying it would reverse the
+order. A node that records replies keeps those of such reads (:mod:`.connection`).
+"""
+
+from __future__ import annotations
+
+from sentrio.cluster.router.upstream.request import Request, Sender
+from sentrio.node.engine.command import ADMIN, BLOCKING, MAY_REPLICATE, READONLY, Command
+from sentrio.node.engine.command_table import CommandTable
+from sentrio.node.engine.reply_marks import ACCESS_WRITE
+
+
+def find_overtaken(
+    table: CommandTable, requests: list[Request], executed: list[Request]
+) -> set[Request]:
+    """Return the ``requests`` that cannot be retried without breaking their client's order.
+
+    A request is overtaken if it shares a key with a later request of the same client in
+    ``executed``, and at least one of the two writes that key.
+    """
+    # The serial of the last request by client and key: of any kind, and of those that write.
+    used: dict[tuple[Sender | None, bytes], int] = {}
+    written: dict[tuple[Sender | None, bytes], int] = {}
+    for request in executed:
+        for key, is_written in _find_keys(table, request).items():
+            place = request.sender, key
+            used[place] = max(used.get(place, 0), request.serial)
+            if is_written:
+                written[place] = max(written.get(place, 0), request.serial)
+    overtaken: set[Request] = set()
+    if used:
+        for request in requests:
+            for key, is_written in _find_keys(table, request).items():
+                latest = used if is_written else written
+                if latest.get((request.sender, key), 0) > request.serial:
+                    overtaken.add(request)
+    return overtaken
+
+
+def may_write(table: CommandTable, request: Request) -> bool:
+    """Return whether a request may change data or publish, so that a node would record it.
+
+    That includes blocking pops, which are retryable only for lack of records.
+    """
+    for argv in [request.argv] if request.group is None else request.group.requests:
+        command = table.find(argv)
+        if type(command) is not Command:
+            if not request.is_retryable:
+                return True
+        elif command.access & ACCESS_WRITE or command.flags & MAY_REPLICATE:
+            if not request.is_retryable or command.flags & BLOCKING:
+                return True
+    return False
+
+
+def is_administrative(table: CommandTable, request: Request) -> bool:
+    """Return whether a request may change a node in a way that is not recorded (CONFIG SET)."""
+    if request.is_retryable:
+        return False
+    for argv in [request.argv] if request.group is None else request.group.requests:
+        command = table.find(argv)
+        if type(command) is Command and command.flags & ADMIN:
+            if not command.access & ACCESS_WRITE:
+                return True
+    return False
+
+
+def _find_keys(table: CommandTable, request: Request) -> dict[bytes, bool]:
+    """Return the keys of a client's request, each with whether it is written."""
+    keys: dict[bytes, bool] = {}
+    if request.sender is not None:
+        for argv in [request.argv] if request.group is None else request.group.requests:
+            command = table.find(argv)
+            if type(command) is Command:
+                add_keys(keys, command, argv)
+    return keys
+
+
+def add_keys(keys: dict[bytes, bool], command: Command, argv: list[bytes]) -> None:
+    """Add a request's keys to ``keys``, each with whether it is written."""
+    try:
+        positions = command.key_positions(argv)
+    except ValueError:
+        return  # the node reports the error
+    for at in positions:
+        keys[argv[at]] = not command.flags & READONLY or keys.get(argv[at], False)

@@ -1,0 +1,225 @@
+"""The connections of one identity, and the requests that are held back to keep their order."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Awaitable, Callable
+
+from sentrio.cluster.router.upstream.connection import PipelinedConnection, Transport
+from sentrio.cluster.router.upstream.identity import Identity
+from sentrio.cluster.router.upstream.node import UpstreamNode
+from sentrio.cluster.router.upstream.request import Request
+from sentrio.node.system.wire import Wire
+
+
+class PoolDriver(Transport):
+    """What pools need of the dispatcher. Calls through a Protocol would be slow once compiled."""
+
+    __slots__ = ()
+
+    def connect(self, upstream: Upstream) -> None:
+        """Begin to open a connection."""
+        raise NotImplementedError
+
+    def drop_abandoned(self, upstream: Upstream) -> None:
+        """Drop requests that were given up while their connection was being opened."""
+        raise NotImplementedError
+
+    def release(self, hold: Hold) -> None:
+        """Clear one of a hold's conditions. After the last, send its requests in order."""
+        raise NotImplementedError
+
+    def resume(self, upstream: Upstream) -> None:
+        """Repeat the requests of a stopped connection, now that it has no others in flight."""
+        raise NotImplementedError
+
+    def reroute(self, upstream: Upstream) -> None:
+        """Retry the requests of a broken connection where that is safe, and fail the others."""
+        raise NotImplementedError
+
+    def claim(
+        self, upstream: Upstream, request: Request, ticket: bytes, later: list[Request]
+    ) -> None:
+        """Fetch the reply to a slow read. ``later`` follow it on the connection."""
+        raise NotImplementedError
+
+
+class Hold:
+    """The held requests of a slot. Later requests queue behind them to preserve the order.
+
+    - ``reasons``: pending conditions: a retry time, and connections with earlier requests.
+    - ``due``: the retry time in monotonic nanoseconds, or 0.
+    - ``is_outage``: the slot's shard has no master.
+    - ``recoveries``: how many of the reasons are broken streams (:mod:`.recovery`).
+    """
+
+    __slots__ = ("pool", "slot", "requests", "reasons", "due", "is_outage", "recoveries")
+
+    def __init__(self, pool: Pool, slot: int) -> None:
+        self.pool = pool
+        self.slot = slot
+        self.requests: list[Request] = []
+        self.reasons = 0
+        self.due = 0
+        self.is_outage = False
+        self.recoveries = 0
+
+
+class Pool:
+    """The connections for one identity, at most one per node.
+
+    - ``is_recorded``: its connections ask to be streams. Not for those that get messages in RESP2.
+    - ``setup_requests``: sent on each new connection, after the login.
+    - ``prepare``: returns one more setup request, which depends on the node.
+    - ``on_push``: called with each push message.
+    - ``on_loss``: called with the node when a connection ends, unless the pool was closed.
+    - ``on_move``: called with each slot that moves away from a connected node.
+    - ``ref_count``: tasks that still need the connections. Closing is deferred until it is 0.
+    """
+
+    __slots__ = (
+        "driver",
+        "identity",
+        "upstreams",
+        "holds",
+        "is_recorded",
+        "setup_requests",
+        "prepare",
+        "on_push",
+        "on_loss",
+        "on_move",
+        "ref_count",
+        "close_requested",
+    )
+
+    def __init__(
+        self,
+        driver: PoolDriver,
+        identity: Identity,
+        on_push: Callable[[bytes], None] | None,
+        on_loss: Callable[[UpstreamNode], None] | None,
+        on_move: Callable[[int], None] | None,
+        prepare: Callable[[UpstreamNode], Awaitable[list[bytes]]] | None,
+    ) -> None:
+        self.driver = driver
+        self.identity = identity
+        self.upstreams: dict[UpstreamNode, Upstream] = {}
+        self.holds: dict[int, Hold] = {}  # by slot
+        self.is_recorded = on_push is None
+        self.setup_requests: list[list[bytes]] = []
+        self.prepare = prepare
+        self.on_push = on_push
+        self.on_loss = on_loss
+        self.on_move = on_move
+        self.ref_count = 0
+        self.close_requested = False
+
+    def open(self, target: UpstreamNode) -> Upstream:
+        """Return the connection to a node. It may yet have to be opened."""
+        upstream = self.upstreams.get(target)
+        if upstream is None:
+            upstream = self.upstreams[target] = Upstream(self, target)
+            self.driver.connect(upstream)
+        return upstream
+
+    def hold(self, slot: int) -> Hold:
+        """Return the hold of a slot. If it is new, the caller must give it a reason."""
+        hold = self.holds.get(slot)
+        if hold is None:
+            hold = self.holds[slot] = Hold(self, slot)
+        return hold
+
+    @property
+    def is_busy(self) -> bool:
+        """True if any request has no reply yet."""
+        if self.holds:
+            return True
+        return any(upstream.is_busy for upstream in self.upstreams.values())
+
+    def close(self) -> None:
+        """Close all connections. Requests without a reply get none."""
+        for upstream in list(self.upstreams.values()):
+            upstream.close()
+        self.holds = {}
+        # The callbacks belong to the pool's client, and would form a reference cycle with it.
+        self.prepare = None
+        self.on_push = None
+        self.on_loss = None
+        self.on_move = None
+
+
+class Upstream(PipelinedConnection):
+    """A pool's connection to a node."""
+
+    __slots__ = ("pool", "_holds")
+
+    def __init__(self, pool: Pool, target: UpstreamNode) -> None:
+        super().__init__(pool.driver, target)
+        self.pool = pool
+        # Holds, each with the count of answered requests at which it is released.
+        self._holds: list[tuple[int, Hold]] = []
+
+    def begin(self, sock: socket.socket, wire: Wire) -> None:
+        super().begin(sock, wire)
+        self.pool.driver.drop_abandoned(self)
+        self.flush()
+
+    def close(self) -> None:
+        if self.pool.upstreams.get(self.target) is self:
+            del self.pool.upstreams[self.target]
+        super().close()
+
+    def fail(self) -> None:
+        if not self.is_closed:
+            self.target.is_lost = self.sock is None
+            if self.sock is not None:
+                self.target.broken_ns = self.pool.driver.engine.ended_ns
+            self.close()
+            self.pool.driver.reroute(self)
+
+    def hold_slot(self, slot: int) -> None:
+        """Hold the slot's new requests until this connection's current ones are answered."""
+        hold = self.pool.hold(slot)
+        hold.reasons += 1
+        self._holds.append((self._removed + len(self._sent) + len(self.queue), hold))
+
+    def take_holds(self) -> list[Hold]:
+        """Remove and return all holds that wait for this connection."""
+        holds = [hold for _, hold in self._holds]
+        self._holds = []
+        return holds
+
+    def _release_answered(self) -> None:
+        answered = self._removed + self._answered
+        ended = [hold for count, hold in self._holds if count <= answered]
+        if ended:
+            self._holds = [entry for entry in self._holds if entry[0] > answered]
+            for hold in ended:
+                self.pool.driver.release(hold)
+
+    def refuse(self, error: bytes) -> None:
+        """Close the connection, because the node does not accept it, and answer all requests."""
+        self.close()
+        for request in self.take_queue():
+            request.answer(error)
+        for hold in self.take_holds():
+            self.pool.driver.release(hold)
+
+    def _prepend(self, request: Request) -> None:
+        super()._prepend(request)
+        sent = self._removed + len(self._sent)
+        self._holds = [(count + 1 if count > sent else count, hold) for count, hold in self._holds]
+
+    def _take_push(self, wire: bytes) -> None:
+        if self.pool.on_push is not None:
+            self.pool.on_push(wire)
+
+    def _take_ticket(self, request: Request, ticket: bytes, later: list[Request]) -> None:
+        self.pool.driver.claim(self, request, ticket, later)
+
+    def _after_replies(self) -> None:
+        if self.is_stopped:
+            if not self._sent:
+                self.pool.driver.resume(self)
+        elif self._holds:
+            self._release_answered()

@@ -1,0 +1,211 @@
+"""The router's control connection to a node, used to query its identity and cluster view."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from sentrio.cluster.router.upstream.node import UNKNOWN, ServerInstance, UpstreamNode
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply, Unreachable, WrongPassword
+from sentrio.node.client.info import parse_info
+from sentrio.node.client.login import Credentials
+from sentrio.node.client.topology import NotClusterNodes, View, parse_view
+from sentrio.node.engine.proxies import ROUTER_NAME
+
+if TYPE_CHECKING:
+    from sentrio.node.system.clock import Clock
+    from sentrio.node.system.network import Connector
+
+# How long a node may take to answer before it counts as silent.
+REPLY_TIMEOUT_SECONDS: Final = 1.0
+GREETING: Final = ("HELLO", "2", "SETNAME", ROUTER_NAME.decode())
+
+
+class LoginDenied(Unreachable):
+    """The node does not accept the router's credentials, or these lack a right."""
+
+
+class ForeignNode(Unreachable):
+    """The node belongs to another cluster than the router's."""
+
+
+class NotSentrio(Unreachable):
+    """The node runs Redis or Valkey."""
+
+
+class UpstreamProbe:
+    """Asks the node at one address, and keeps ``target.silent_since_ns`` up to date.
+
+    ``is_ours`` returns whether a node's view describes the router's cluster.
+    """
+
+    def __init__(
+        self,
+        target: UpstreamNode,
+        network: Connector,
+        credentials: Credentials,
+        clock: Clock,
+        is_ours: Callable[[View], bool],
+    ) -> None:
+        self.target = target
+        self._address = Address(target.host, target.port)
+        self._network = network
+        self._connection = AsyncConnection(
+            network, self._address, credentials, REPLY_TIMEOUT_SECONDS
+        )
+        self._clock = clock
+        self._is_ours = is_ours
+        self._lock = trio.Lock()
+        self.is_script_busy = False  # the node's last reply was BUSY
+        self._is_open = False
+        self._process = UNKNOWN  # at the other end of the open connection, once it is checked
+        self._checks = 0  # identity checks started so far
+        self._outcome: ServerInstance | Unreachable = UNKNOWN  # of the last one
+
+    @property
+    def is_busy(self) -> bool:
+        return self._lock.locked()
+
+    def close(self) -> None:
+        self._connection.close()
+        self._is_open = False
+        self._process = UNKNOWN
+
+    async def refresh(self) -> tuple[View, Reply, bool]:
+        """Return the node's CLUSTER NODES and CLUSTER SLOTS, and whether cluster_state is ok.
+
+        Raises Unreachable, or its subclasses LoginDenied and ForeignNode.
+        """
+        async with self._lock:
+            nodes, slots, about = await self._ask(
+                [["CLUSTER", "NODES"], ["CLUSTER", "SLOTS"], ["CLUSTER", "INFO"]]
+            )
+            view = self._read_nodes(nodes)
+            self._raise_if_error(slots)
+            return view, slots, parse_info(about).get("cluster_state") == "ok"
+
+    async def call(self, request: Sequence[str]) -> Reply:
+        """Return the reply to a request, which may be an ErrorReply. Raises Unreachable."""
+        async with self._lock:
+            return (await self._ask([request]))[0]
+
+    async def try_password(self, password: str | bytes) -> tuple[bool, bool]:
+        """Return whether a new client needs a password, and whether this one is refused.
+
+        An empty one is not sent. Raises Unreachable.
+        """
+        connection = AsyncConnection(
+            self._network, self._address, Credentials(), REPLY_TIMEOUT_SECONDS
+        )
+        try:
+            # Every user may send these. RESET ends a login by the router's certificate.
+            _, reply = await connection.pipeline([["RESET"], ["HELLO"]])
+            is_required = isinstance(reply, ErrorReply) and reply.code == "NOAUTH"
+            if is_required and password:
+                (reply,) = await connection.pipeline([["AUTH", password]])
+        finally:
+            connection.close()
+        return is_required, is_required and isinstance(reply, ErrorReply)
+
+    async def fetch_shared_password(self) -> bytes:
+        """Return the node's `requirepass` if one was set through a router. Raises Unreachable.
+
+        An open connection stays logged in when the password changes.
+        """
+        async with self._lock:
+            shared, setting = await self._ask(
+                [["CLUSTER", "SETTINGS"], ["CONFIG", "GET", "requirepass"]]
+            )
+        if isinstance(shared, ErrorReply) or isinstance(setting, ErrorReply):
+            return b""
+        is_shared = any(row[:2] == [b"directive", b"requirepass"] for row in shared)
+        return bytes(setting[1]) if is_shared else b""
+
+    async def identify(self) -> ServerInstance:
+        """Return the server that is at the address now. Raises like :meth:`refresh`.
+
+        Also raises NotSentrio. Returns UNKNOWN if the node is busy with a script and cannot be
+        identified.
+
+        A connection that was opened before this call, and is still open, leads to that server.
+        Concurrent callers share one query.
+        """
+        wanted = self._checks + 1
+        async with self._lock:
+            if self._checks < wanted:
+                self._checks += 1
+                try:
+                    self._outcome = await self._identify()
+                except Unreachable as error:
+                    self._outcome = error
+            if isinstance(self._outcome, Unreachable):
+                raise self._outcome
+            return self._outcome
+
+    async def _identify(self) -> ServerInstance:
+        if self._process is not UNKNOWN:
+            await self._ask([["PING"]])  # any reply over the same connection is proof enough
+        if self._process is UNKNOWN:
+            nodes, about = await self._ask([["CLUSTER", "NODES"], ["INFO", "server"]])
+            if any(isinstance(each, ErrorReply) and each.code == "BUSY" for each in (nodes, about)):
+                return UNKNOWN  # it answers nothing before SCRIPT KILL, which has to get through
+            own = self._read_nodes(nodes).own
+            fields = parse_info(about)  # empty if the router's user may not send INFO
+            if fields and "sentrio_version" not in fields:
+                raise NotSentrio(
+                    f"{self._address} does not run Sentrio, so requests for it are refused. A "
+                    "router works only with Sentrio nodes. Replace that node, or use cluster "
+                    "clients."
+                )
+            self._process = ServerInstance(fields.get("run_id", own.id))
+        return self._process
+
+    async def _ask(self, requests: Sequence[Sequence[str]]) -> list[Reply]:
+        """Return the replies. If the connection has broken since its last use, open another."""
+        while True:
+            was_open = self._is_open
+            began_ns = self._clock.monotonic_ns()
+            began = trio.current_time()
+            try:
+                greeting = [] if was_open else [GREETING]
+                replies = await self._connection.pipeline([*greeting, *requests])
+            except Unreachable as error:
+                self.close()
+                is_silent = trio.current_time() >= began + REPLY_TIMEOUT_SECONDS
+                self.target.silent_since_ns = (
+                    (self.target.silent_since_ns or began_ns) if is_silent else 0
+                )
+                if isinstance(error, WrongPassword):
+                    raise LoginDenied(str(error)) from None
+                if is_silent or not was_open:
+                    raise
+            else:
+                self._is_open = True
+                self.target.silent_since_ns = 0
+                last = replies[-1]
+                self.is_script_busy = isinstance(last, ErrorReply) and last.code == "BUSY"
+                return replies[len(greeting) :]
+
+    def _raise_if_error(self, reply: Reply) -> None:
+        if isinstance(reply, ErrorReply):
+            kind = LoginDenied if reply.code in ("NOAUTH", "NOPERM") else Unreachable
+            raise kind(f"{self._address}: {reply.text}")
+
+    def _read_nodes(self, reply: Reply) -> View:
+        self._raise_if_error(reply)
+        try:
+            view = parse_view(reply)
+        except NotClusterNodes as error:
+            raise Unreachable(f"{self._address}: {error}") from None
+        if not self._is_ours(view):
+            self._process = UNKNOWN
+            raise ForeignNode(
+                f"{self._address} belongs to another cluster, and is ignored. If that cluster has "
+                "replaced the former one, restart the router."
+            )
+        return view

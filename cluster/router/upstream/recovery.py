@@ -1,0 +1,225 @@
+"""Finds out what became of the requests on a broken connection (`docs/internals/exactly-once.md`).
+
+The shard that the connection led to has recorded the replies to its writes. The router asks that
+shard's master, which may be a new one, and holds the requests' slots until it has the answer. A
+request with a record gets that reply. One without was not executed, and is sent again. If the shard
+has forgotten, or has no master within ``router-timeout``, the reply is UNCONFIRMED.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from sentrio.cluster.machine.completions import ELSEWHERE, FOUND, UNKNOWN
+from sentrio.cluster.router.encoded import read_items, read_number, read_text
+from sentrio.cluster.router.upstream.dispatcher import MAX_CONNECTION_LOSSES, Dispatcher
+from sentrio.cluster.router.upstream.errors import (
+    CONNECTION_KEEPS_CLOSING,
+    OVERTAKEN,
+    UNBOUND,
+    UNCERTAIN,
+)
+from sentrio.cluster.router.upstream.identity import Identity
+from sentrio.cluster.router.upstream.node import UpstreamNode
+from sentrio.cluster.router.upstream.overtaking import find_overtaken, may_write
+from sentrio.cluster.router.upstream.pool import Pool, Upstream
+from sentrio.cluster.router.upstream.request import Callback, Request
+from sentrio.node.protocol.replies import ERROR
+from sentrio.node.protocol.resp import QUEUED
+from sentrio.node.protocol.retries import DENIALS, NOT_EXECUTED
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+
+# Replies to FETCH that asking again would not change.
+FINAL_ERRORS: Final = (b"-ERR ", b"-REFUSED", b"-NOREPLY", *DENIALS)
+FAILURE_INTERVAL_NS: Final = 1_000_000_000  # less than the dispatcher's RETRY_RESET_NS
+
+
+class Recoveries:
+    """The recoveries in progress. After ``wake``, :meth:`poll` must be called until it is False."""
+
+    def __init__(self, dispatcher: Dispatcher, wake: Callable[[], None]) -> None:
+        self.running: dict[Recovery, None] = {}
+        self.count = 0  # all that have begun
+        self._dispatcher = dispatcher
+        self._wake = wake
+        # Connections for the questions, by login. On others, they could wait behind a request
+        # that in turn waits for the recovery.
+        self._pools: dict[tuple[bytes, bytes], Pool] = {}
+
+    def begin(self, upstream: Upstream, sent: list[tuple[int, Request]]) -> None:
+        """Take over a stream's unanswered requests, each with the index of its last reply."""
+        identity = upstream.pool.identity
+        login = identity.user, identity.password
+        pool = self._pools.get(login)
+        if pool is None:
+            pool = self._pools[login] = self._dispatcher.open_pool(Identity(*login, 2, 0))
+            pool.is_recorded = False
+        self.running[Recovery(self._dispatcher, upstream, sent, pool)] = None
+        self.count += 1
+        self._wake()
+
+    def poll(self) -> bool:
+        """Ask the nodes again. Return whether any recovery is left."""
+        for recovery in list(self.running):
+            recovery.poll()
+            if recovery.has_ended:
+                del self.running[recovery]
+        if not self.running:
+            while self._pools:
+                self._dispatcher.close_pool(self._pools.popitem()[1])
+        self._dispatcher.flush()
+        return bool(self.running)
+
+
+class Recovery:
+    """The unanswered requests of one stream. The nodes are asked over ``pool``."""
+
+    def __init__(
+        self,
+        dispatcher: Dispatcher,
+        upstream: Upstream,
+        sent: list[tuple[int, Request]],
+        pool: Pool,
+    ) -> None:
+        self.has_ended = False
+        self._dispatcher = dispatcher
+        self._upstream = upstream
+        self._sent = sent
+        self._pool = pool
+        self._deadline_ns = dispatcher.engine.clock.monotonic_ns() + dispatcher.timeout_ns
+        self._next_failure_ns = 0
+        self._asked: set[UpstreamNode] = set()  # nodes whose answer is awaited
+        self._foreign: set[UpstreamNode] = set()  # nodes of other shards, or that refuse to answer
+        self._refused = [request for request, _ in upstream.refused]
+        requests = self._refused + [request for _, request in sent]
+        self._holds = {request.slot: upstream.pool.hold(request.slot) for request in requests}
+        for hold in self._holds.values():
+            hold.reasons += 1
+            hold.recoveries += 1
+
+    def poll(self) -> None:
+        """Ask the nodes that may be the shard's master, or give up."""
+        dispatcher = self._dispatcher
+        if self.has_ended or self._upstream.pool not in dispatcher.pools:
+            self.has_ended = True
+            return
+        nodes = self._find_nodes()
+        now_ns = dispatcher.engine.clock.monotonic_ns()
+        if not nodes or now_ns > self._deadline_ns:
+            self._end(None, {}, False)
+            return
+        if now_ns >= self._next_failure_ns:
+            # The wait counts towards each request's own timeout.
+            self._next_failure_ns = now_ns + FAILURE_INTERVAL_NS
+            held = [request for hold in self._holds.values() for request in hold.requests]
+            for request in [*held, *self._refused, *(request for _, request in self._sent)]:
+                dispatcher.record_failure(request)
+        dispatcher.refresh_soon()
+        start = self._sent[0][0] - self._sent[0][1].reply_count + 1
+        argv = [b"CLUSTER", b"COMPLETIONS", b"FETCH", self._upstream.stream, b"%d" % start]
+        for node in nodes:
+            if node not in self._asked:
+                self._asked.add(node)
+                request = dispatcher.make(argv, 0, True)
+                request.pinned = True
+                request.receiver = Callback(partial(self._take, node))
+                self._pool.open(node).post(request)
+
+    def _find_nodes(self) -> list[UpstreamNode]:
+        """Return the slot's owner, or all other nodes if the slot is not the shard's."""
+        dispatcher = self._dispatcher
+        owner = dispatcher.owners[self._sent[0][1].slot]
+        if owner is not None and owner not in self._foreign:
+            return [owner]
+        masters = [node for _, node in dispatcher.masters()]
+        others = [node for node in dispatcher.slotless_nodes if not node.is_failed]
+        if not self._upstream.target.is_failed:
+            others.append(self._upstream.target)
+        return [node for node in masters + others if node not in self._foreign]
+
+    def _take(self, node: UpstreamNode, wire: bytes) -> None:
+        self._asked.discard(node)
+        if self.has_ended or self._upstream.pool not in self._dispatcher.pools:
+            return
+        if wire[0] == ERROR:
+            if wire.startswith(FINAL_ERRORS):
+                self._foreign.add(node)
+            elif node.is_lost or node.is_failed:
+                self._note_outage()
+            return
+        status, *items = read_items(wire)
+        if read_text(status) == FOUND:
+            pairs = zip(items[1::2], items[2::2], strict=True)
+            records = {read_number(index): read_text(reply) for index, reply in pairs}
+            is_same_server = self._dispatcher.origin.run_id == self._upstream.process.run_id
+            self._end(read_number(items[0]), records, is_same_server)
+        elif read_text(status) == UNKNOWN:
+            self._end(None, {}, False)
+        elif read_text(status) == ELSEWHERE:
+            self._foreign.add(node)
+
+    def _note_outage(self) -> None:
+        """Have the waiting requests dropped if their clients leave, as in any other outage."""
+        for hold in self._holds.values():
+            if not hold.is_outage:
+                hold.is_outage = True
+                for request in hold.requests:
+                    request.is_stalled = True
+        for _, request in self._sent:
+            request.is_stalled = True
+
+    def _end(self, floor: int | None, records: dict[int, bytes], is_same_server: bool) -> None:
+        """Answer or resend each request. ``floor`` is None if nothing is known."""
+        self.has_ended = True
+        dispatcher = self._dispatcher
+        replies: dict[Request, bytes] = {}
+        for last, request in self._sent:
+            wire = self._find_reply(request, last, floor, records)
+            if wire is not None:
+                replies[request] = wire
+        repeated = self._refused + [each for _, each in self._sent if each not in replies]
+        executed = self._upstream.executed_while_stopped + list(replies)
+        overtaken = find_overtaken(dispatcher.engine.table, repeated, executed)
+        dispatcher.origin = self._upstream.process
+        for request, wire in replies.items():
+            request.answer(wire)
+        for request in repeated:
+            is_late = dispatcher.record_failure(request)
+            if request.pinned or is_late:
+                request.answer(UNBOUND)
+            elif request in overtaken:
+                request.answer(UNCERTAIN if request.is_retryable else OVERTAKEN)
+            elif request.connection_losses >= MAX_CONNECTION_LOSSES:
+                request.answer(CONNECTION_KEEPS_CLOSING)
+            else:
+                request.connection_losses += is_same_server
+                self._holds[request.slot].requests.append(request)
+        for hold in self._holds.values():
+            hold.recoveries -= 1
+            dispatcher.release(hold)
+
+    def _find_reply(
+        self, request: Request, last: int, floor: int | None, records: dict[int, bytes]
+    ) -> bytes | None:
+        """Return a request's reply, or None if it may be sent again."""
+        first = last - request.reply_count + 1
+        wire = records.get(last)
+        if wire and request.group is not None:
+            request.group.replies = []
+            for index in range(first, last + 1):
+                wire = request.group.add(records.get(index) or QUEUED.wire)
+        if wire:
+            is_refusal = wire.startswith(NOT_EXECUTED) and (
+                request.pinned or request.is_repeatable(wire)
+            )
+            # A slow read's child has ended with the connection, and has changed nothing.
+            return None if is_refusal or request.is_ticket(wire) else wire
+        if not may_write(self._dispatcher.engine.table, request):
+            return None
+        # The commands of a transaction run one by one if the node refuses MULTI.
+        has_run = any(not records.get(index, b"-").startswith(b"-") for index in range(first, last))
+        return UNCERTAIN if floor is None or first < floor or wire is not None or has_run else None

@@ -1,0 +1,269 @@
+"""A request on its way to a node, and the receivers of its reply."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Final
+
+from sentrio.cluster.router.upstream.node import UpstreamNode
+from sentrio.node.engine.promises import Promises, ReplyBatch
+from sentrio.node.engine.proxies import EXECUTED, TICKET
+from sentrio.node.engine.session import LARGE_REPLY
+from sentrio.node.protocol.replies import ERROR
+from sentrio.node.protocol.resp import encode_request
+from sentrio.node.protocol.retries import NOT_EXECUTED, REDIRECTS, has_node_wording
+from sentrio.node.server.connection import Connection
+
+SCRIPT_ERROR: Final = b"-" + EXECUTED
+DEFERRED: Final = b"-" + TICKET  # the reply to a slow read must be claimed (:mod:`.slow_reads`)
+# How the node's errors for EXEC begin, if it has refused nothing but EXEC itself.
+ABORTED: Final = b"-EXECABORT Transaction discarded because of: "
+REDIRECTION: Final = re.compile(rb"-(MOVED|ASK) (\d{1,5}) (\S*):(\d{1,5})\r\n")
+SCRIPTS: Final = (b"eval", b"eval_ro", b"evalsha", b"evalsha_ro", b"fcall", b"fcall_ro")
+# Commands that can return arbitrary errors, including fake redirects.
+CUSTOM_ERROR_COMMANDS: Final = frozenset((*SCRIPTS, b"debug"))
+
+
+class Sender(Promises):
+    """The part of a client's state that the dispatcher and the connections need.
+
+    - ``dropped``: its requests are dropped from this serial on; 0 if none are.
+    - ``wrote``: when each node last acknowledged a write of it, in monotonic nanoseconds.
+    """
+
+    __slots__ = ("connection", "dropped", "wrote")
+
+    def __init__(self, connection: Connection) -> None:
+        super().__init__(connection.session, is_routed=True)
+        self.connection = connection
+        self.dropped = 0
+        self.wrote: dict[UpstreamNode, int] = {}
+
+    def fence(self) -> None:
+        """Route no further request of the client until all earlier ones are answered."""
+
+    def admit(self, size: int) -> bool:
+        """Return whether a reply of ``size`` bytes may be buffered, or disconnect the client."""
+        if size <= LARGE_REPLY:
+            return True
+        session = self.session
+        if (
+            not session.killed
+            and 0 < session.engine.output_limits.find_client_limit(session) <= size
+        ):
+            session.engine.output_limits.refuse(session)
+            self.connection.wake()
+        return not session.killed
+
+
+class Receiver:
+    """Takes the reply to a request that is not passed on to a client as it is."""
+
+    def take(self, request: Request, wire: bytes) -> None:
+        """Take the encoded reply. The base class ignores it."""
+
+    def take_chunks(self, request: Request, chunks: list[bytes]) -> None:
+        """Take a long reply, which is no error. The first chunk has its first line."""
+        self.take(request, b"".join(chunks))
+
+    def admit(self, size: int) -> bool:
+        """Return whether a reply of ``size`` bytes is wanted. If not, DISCARDED replaces it."""
+        return True
+
+
+class Callback(Receiver):
+    """Calls a function with the encoded reply."""
+
+    def __init__(self, call: Callable[[bytes], None]) -> None:
+        self._call = call
+
+    def take(self, request: Request, wire: bytes) -> None:
+        self._call(wire)
+
+
+class RequestCallback(Receiver):
+    """Calls a function with the request and its encoded reply.
+
+    A function that held on to the request itself would form a reference cycle with it.
+    """
+
+    def __init__(self, call: Callable[[Request, bytes], None]) -> None:
+        self._call = call
+
+    def take(self, request: Request, wire: bytes) -> None:
+        self._call(request, wire)
+
+
+class ChunkCallback(Callback):
+    """Calls another function with the chunks of a long reply."""
+
+    def __init__(
+        self, call: Callable[[bytes], None], call_with_chunks: Callable[[list[bytes]], None]
+    ) -> None:
+        super().__init__(call)
+        self._call_with_chunks = call_with_chunks
+
+    def take_chunks(self, request: Request, chunks: list[bytes]) -> None:
+        self._call_with_chunks(chunks)
+
+
+class RequestGroup:
+    """Requests that are sent together and yield one reply, such as a transaction.
+
+    With ``has_terminator``, requests may be answered by push messages instead of replies. The last
+    request is then one that never fails, and its reply ends the group.
+    """
+
+    __slots__ = ("requests", "has_terminator", "replies")
+
+    def __init__(self, requests: list[list[bytes]], has_terminator: bool) -> None:
+        self.requests = requests
+        self.has_terminator = has_terminator
+        self.replies: list[bytes] = []
+
+    def encode(self) -> bytes:
+        """Return all requests, and forget the replies of an earlier attempt."""
+        self.replies = []
+        return b"".join([encode_request(argv) for argv in self.requests])
+
+    def add(self, wire: bytes) -> bytes:
+        """Note a reply. If it is the last one, return the group's reply, otherwise nothing.
+
+        If any request was redirected, that is the group's reply. Otherwise it is the first error.
+        """
+        replies = self.replies
+        replies.append(wire)
+        if self.has_terminator:
+            if wire[0] == ERROR:
+                return b""
+        elif len(replies) < len(self.requests):
+            return b""
+        elif wire[0] != ERROR:
+            return wire
+        errors = [each for each in replies if each[0] == ERROR]
+        for error in errors:
+            if error.startswith(NOT_EXECUTED):
+                return error
+            if error.startswith(ABORTED) and (b"-" + error[len(ABORTED) :]).startswith(
+                NOT_EXECUTED
+            ):
+                return b"-" + error[len(ABORTED) :]
+        return errors[0] if errors else wire
+
+
+class Request:
+    """A request on its way to the owner of a slot.
+
+    - ``slot``: selects the node, whether or not the request has a key in that slot.
+    - ``any_node``: it has no keys, so another node may execute it instead.
+    - ``is_optional``: it is answered with SKIPPED instead of waiting for a failed owner.
+    - ``is_retryable``: it changes nothing, so it may be resent even if it was executed.
+    - ``pinned``: it is valid only on one connection, and fails instead of being retried.
+    - ``group``: if not None, sent instead of ``argv``.
+    - ``serial``: increases with every request of the router.
+    - ``sender``: the client whose order it belongs to; None for internal requests.
+    - ``is_stalled``: it has waited for a shard without a master.
+    - ``is_runaway``: it is a script for which its node has replied BUSY to others. Sentinels
+      replace such a master, so it is not sent to the next one.
+    - ``is_kept``: the node has been asked to record its reply, although it may only read.
+    - ``failed_ns``: the time of the last failed attempt, in monotonic nanoseconds.
+    - ``connection_losses``: connections that broke while carrying it, since the first failure.
+    - ``deadline``: when retries stop, in monotonic nanoseconds; 0 before the first failure.
+    """
+
+    __slots__ = (
+        "argv",
+        "slot",
+        "any_node",
+        "is_optional",
+        "is_retryable",
+        "pinned",
+        "group",
+        "serial",
+        "sender",
+        "is_stalled",
+        "is_runaway",
+        "is_kept",
+        "failed_ns",
+        "connection_losses",
+        "deadline",
+        "receiver",
+        "batch",
+        "index",
+    )
+
+    def __init__(self, argv: list[bytes], slot: int, is_retryable: bool, serial: int) -> None:
+        self.argv = argv
+        self.slot = slot
+        self.any_node = False
+        self.is_optional = False
+        self.is_retryable = is_retryable
+        self.pinned = False
+        self.group: RequestGroup | None = None
+        self.serial = serial
+        self.sender: Sender | None = None
+        self.is_stalled = False
+        self.is_runaway = False
+        self.is_kept = False
+        self.failed_ns = 0
+        self.connection_losses = 0
+        self.deadline = 0
+        # Who gets the reply: the receiver, or the client to whom it is promised.
+        self.receiver: Receiver | None = None
+        self.batch: ReplyBatch | None = None
+        self.index = 0
+
+    @property
+    def name(self) -> bytes:
+        """The name of its command in lower case; empty for a transaction."""
+        return self.argv[0].lower() if self.argv else b""
+
+    @property
+    def reply_count(self) -> int:
+        """The number of replies that the node sends for it."""
+        return 1 if self.group is None else len(self.group.requests)
+
+    @property
+    def takes_chunks(self) -> bool:
+        """True if the next reply, unless it is an error, is passed on as it is."""
+        group = self.group
+        if group is None:
+            return True
+        return not group.has_terminator and len(group.replies) + 1 == len(group.requests)
+
+    def encode(self) -> bytes:
+        """Return what is sent."""
+        return encode_request(self.argv) if self.group is None else self.group.encode()
+
+    def is_repeatable(self, wire: bytes) -> bool:
+        """Return whether it can be sent again after an error of NOT_EXECUTED."""
+        if self.pinned:
+            return False
+        is_script = self.name in CUSTOM_ERROR_COMMANDS
+        if not wire.startswith(REDIRECTS):
+            return not is_script or has_node_wording(wire)
+        found = REDIRECTION.fullmatch(wire)
+        if found is None:
+            return False
+        return not is_script or (not self.any_node and int(found[2]) == self.slot)
+
+    def is_ticket(self, wire: bytes) -> bool:
+        """Return whether a reply says that the node's child executes it."""
+        return wire.startswith(DEFERRED) and self.name not in CUSTOM_ERROR_COMMANDS
+
+    def answer(self, wire: bytes) -> None:
+        """Pass the reply on."""
+        if wire[0] == ERROR and wire.startswith(SCRIPT_ERROR):
+            wire = b"-" + wire[len(SCRIPT_ERROR) :]
+        if self.batch is not None:
+            self.batch.fulfill(self.index, wire)
+        elif self.receiver is not None:
+            self.receiver.take(self, wire)
+
+    def answer_in_chunks(self, chunks: list[bytes]) -> None:
+        """Pass a long reply on, if possible without copying it."""
+        if self.batch is not None:
+            self.batch.fulfill_chunks(self.index, chunks)
+        elif self.receiver is not None:
+            self.receiver.take_chunks(self, chunks)

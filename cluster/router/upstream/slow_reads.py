@@ -1,0 +1,111 @@
+"""Fetches the replies to slow reads, each over a connection of its own.
+
+A node executes a slow read in its turn, but in a forked child, and replies with a ticket
+(`node/engine/proxies.py`). So the shared connection goes on at once, and requests keep their order.
+
+The router collects the whole reply before it passes any of it on. If the node fails meanwhile, the
+read is repeated, unless its client has sent a write for the same key behind it.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.cluster.router.upstream.dispatcher import MAX_CONNECTION_LOSSES, Dispatcher
+from sentrio.cluster.router.upstream.errors import CONNECTION_KEEPS_CLOSING, UNBOUND, UNCERTAIN
+from sentrio.cluster.router.upstream.overtaking import find_overtaken
+from sentrio.cluster.router.upstream.pool import Upstream
+from sentrio.cluster.router.upstream.request import ChunkCallback, Request
+from sentrio.node.engine.proxies import CANCELLED
+from sentrio.node.protocol.resp import encode_error
+from sentrio.node.protocol.retries import BUSY, NOT_EXECUTED
+
+# Replies to a claim that mean that the read's result is lost.
+LOST: Final = (*NOT_EXECUTED, UNCERTAIN, BUSY)
+
+
+class Claims:
+    """The slow reads whose replies are being fetched."""
+
+    def __init__(self, dispatcher: Dispatcher) -> None:
+        self.running: dict[Claim, None] = {}
+        self.dispatcher = dispatcher
+
+    def begin(
+        self, upstream: Upstream, request: Request, ticket: bytes, later: list[Request]
+    ) -> None:
+        """Take over a request that has got a ticket. ``later`` follow it on the connection."""
+        hold = upstream.pool.holds.get(request.slot)
+        if hold is not None:
+            later = later + hold.requests
+        later = [each for each in later if each.sender is request.sender]
+        is_overtaken = bool(find_overtaken(self.dispatcher.engine.table, [request], later))
+        if request.sender is not None:
+            request.sender.fence()  # so that nothing else overtakes it
+        self.running[Claim(self, upstream, request, ticket, is_overtaken)] = None
+
+    def tick(self) -> None:
+        """End the reads of clients that have left."""
+        for claim in list(self.running):
+            claim.check_client()
+
+
+class Claim:
+    """One of them. Closing its connection ends the node's child."""
+
+    def __init__(
+        self,
+        claims: Claims,
+        upstream: Upstream,
+        request: Request,
+        ticket: bytes,
+        is_overtaken: bool,
+    ) -> None:
+        dispatcher = claims.dispatcher
+        self._claims = claims
+        self._upstream = upstream
+        self._request = request
+        self._is_overtaken = is_overtaken
+        self._pool = dispatcher.open_pool(upstream.pool.identity)
+        self._pool.is_recorded = False
+        argv = [b"CLUSTER", b"COMPLETIONS", b"CLAIM", ticket]
+        claim = dispatcher.make(argv, request.slot, True, request.sender)
+        claim.pinned = True
+        claim.index = request.index  # a reply that the client has turned off is not kept
+        claim.receiver = ChunkCallback(self._take, self._take_chunks)
+        self._pool.open(upstream.target).post(claim)
+
+    def check_client(self) -> None:
+        """End the read if its client has left."""
+        sender = self._request.sender
+        if sender is not None and sender.connection.is_abandoned and self._close():
+            self._request.answer(encode_error(CANCELLED.text))
+
+    def _close(self) -> bool:
+        """Close the connection. Return False if that has been done before."""
+        if self not in self._claims.running:
+            return False
+        del self._claims.running[self]
+        self._claims.dispatcher.close_pool(self._pool)
+        return True
+
+    def _take_chunks(self, chunks: list[bytes]) -> None:
+        if self._close():
+            self._request.answer_in_chunks(chunks)
+
+    def _take(self, wire: bytes) -> None:
+        if not self._close():
+            return
+        dispatcher, request, pool = self._claims.dispatcher, self._request, self._upstream.pool
+        if not wire.startswith(LOST):
+            request.answer(wire)
+        elif self._is_overtaken or request.pinned or pool not in dispatcher.pools:
+            request.answer(UNCERTAIN)
+        elif (
+            not dispatcher.record_failure(request)
+            and request.connection_losses >= MAX_CONNECTION_LOSSES
+        ):
+            request.answer(CONNECTION_KEEPS_CLOSING)
+        else:
+            request.connection_losses += 1
+            dispatcher.delay(pool, request, UNBOUND, self._upstream.target.is_failed)

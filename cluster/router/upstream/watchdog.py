@@ -1,0 +1,91 @@
+"""Detects nodes that stop answering while their connections stay open.
+
+A power cut or a frozen host looks like this, but so does a blocked or paused request. The watchdog
+tells them apart by probing the node over the router's own connection. While the probe goes
+unanswered, new requests wait in the router, so that they can go to the node's successor.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+from sentrio.cluster.router.upstream.discovery import Discovery
+from sentrio.cluster.router.upstream.dispatcher import Dispatcher
+from sentrio.cluster.router.upstream.node import ServerInstance, UpstreamNode
+from sentrio.cluster.router.upstream.request import SCRIPTS
+from sentrio.node.client.errors import Unreachable
+
+# A node is asked if a connection has waited this long for a reply, and no more often than that.
+PROBE_INTERVAL_NS: Final = 1_000_000_000
+# A node that runs a script is silent until `busy-reply-threshold`, which is 5 s by default.
+MIN_SILENCE_NS: Final = 7_000_000_000
+
+
+class Watchdog:
+    """Probes quiet nodes, and gives up the requests of dead ones. ``start`` begins a task."""
+
+    def __init__(
+        self,
+        dispatcher: Dispatcher,
+        discovery: Discovery,
+        start: Callable[[Callable[[], Awaitable[None]]], None],
+    ) -> None:
+        self._dispatcher = dispatcher
+        self._discovery = discovery
+        self._start = start
+        self._due_ns = 0
+        self._asking: set[UpstreamNode] = set()
+
+    def tick(self, now_ns: int) -> None:
+        """Probe silent masters every tick, and nodes with stalled connections every second."""
+        dispatcher = self._dispatcher
+        suspects = {target for target in dispatcher.targets.values() if target.silent_since_ns}
+        if suspects:
+            suspects.intersection_update(dispatcher.owners)
+        if now_ns >= self._due_ns:
+            self._due_ns = now_ns + PROBE_INTERVAL_NS
+            for pool in dispatcher.pools:
+                for target, upstream in pool.upstreams.items():
+                    # A subscriber's connection waits for messages, without a request.
+                    is_waiting = upstream.is_busy or pool.on_push is not None
+                    if is_waiting and now_ns - upstream.last_read_ns > PROBE_INTERVAL_NS:
+                        suspects.add(target)
+        for target in suspects - self._asking:
+            self._asking.add(target)
+            self._start(partial(self._probe, target))
+
+    def _disconnect_former(self, target: UpstreamNode, process: ServerInstance) -> None:
+        """End the connections to an earlier run of a node. After a power cut, they stay open."""
+        for pool in list(self._dispatcher.pools):
+            upstream = pool.upstreams.get(target)
+            if upstream is not None and upstream.sock is not None:
+                if process.run_id not in ("", upstream.process.run_id):
+                    upstream.fail()
+        self._dispatcher.flush()
+
+    def _mark_runaways(self, target: UpstreamNode) -> None:
+        """Find the script that keeps a node busy. All others have got BUSY by now."""
+        for pool in self._dispatcher.pools:
+            upstream = pool.upstreams.get(target)
+            request = None if upstream is None else upstream.get_running()
+            if request is not None:
+                requests = [request.argv] if request.group is None else request.group.requests
+                request.is_runaway = any(argv[0].lower() in SCRIPTS for argv in requests)
+
+    async def _probe(self, target: UpstreamNode) -> None:
+        dispatcher = self._dispatcher
+        try:
+            with contextlib.suppress(Unreachable):
+                self._disconnect_former(target, await self._discovery.identify(target))
+                if self._discovery.find_probe(target).is_script_busy:
+                    self._mark_runaways(target)
+        finally:
+            self._asking.remove(target)
+        if target.silent_since_ns:
+            dispatcher.refresh_soon()
+            silence_ns = dispatcher.engine.clock.monotonic_ns() - target.silent_since_ns
+            if target.is_failed or silence_ns > max(dispatcher.timeout_ns, MIN_SILENCE_NS):
+                dispatcher.disconnect(target)

@@ -1,0 +1,69 @@
+"""Classifies errors by whether, where and when their request may be sent again.
+
+This is the only module that decides that. Most constants are tuples of beginnings of encoded
+errors, for ``wire.startswith(...)``. Programs that decode their replies use :func:`list_codes`.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from sentrio.node.protocol import refusals
+
+MOVED: Final = b"-MOVED "
+TRY_AGAIN: Final = b"-TRYAGAIN "
+CLUSTER_DOWN: Final = b"-CLUSTERDOWN "
+READ_ONLY: Final = b"-READONLY "
+BUSY: Final = b"-BUSY "  # the node is running a long script
+UNBLOCKED: Final = b"-UNBLOCKED "  # a master has become a replica while the client was blocked
+# The request was executed, but may be rolled back. Reads get it if they share a batch with a write.
+UNCONFIRMED: Final = b"-" + refusals.UNCONFIRMED
+
+# Another node has the request's keys.
+REDIRECTS: Final = (MOVED, b"-ASK ")
+# The shard has no master that serves it.
+OUTAGES: Final = (CLUSTER_DOWN, b"-LOADING ", b"-MASTERDOWN ")
+# A master has become a replica, which does not redirect requests without keys.
+DEMOTIONS: Final = (
+    UNBLOCKED,
+    *(READ_ONLY + b"You can't write against", READ_ONLY + b"Can not run script with write flag"),
+    *(b"-ERR WAIT cannot be used with replica", b"-ERR WAITAOF cannot be used with replica"),
+)
+# The request was not executed, but can be: elsewhere, or later.
+NOT_EXECUTED: Final = (*REDIRECTS, TRY_AGAIN, *OUTAGES, *DEMOTIONS)
+# The request was not executed, and the same node may execute it in a moment.
+TRANSIENT: Final = (TRY_AGAIN, BUSY, *OUTAGES)
+# The errors of a fault in the cluster, which a single server would not have given.
+CLUSTER_FAULTS: Final = (
+    *(*NOT_EXECUTED, UNCONFIRMED),
+    *(b"-" + refusals.NODE_IS_FULL, b"-" + refusals.CONNECTION_KEEPS_CLOSING),
+)
+# Authentication and ACL errors, which a retry cannot fix.
+DENIALS: Final = (b"-NOPERM ", b"-NOAUTH ", b"-WRONGPASS ")
+
+_NODE_TEXTS: Final = re.compile(
+    rb"-(TRYAGAIN (Multiple keys request|Slot is being trimmed|An earlier request on"
+    rb"|The slot is locked by"
+    rb"|The key's migration|The node's role has)|UNCONFIRMED The request was executed"
+    rb"|CLUSTERDOWN (The cluster is down|Hash slot not served|This master cannot|The slot may have)"
+    rb"|LOADING \w+ is loading the dataset|MASTERDOWN Link with|READONLY )"
+)
+
+
+def has_node_wording(wire: bytes) -> bool:
+    """Return whether an error is worded like a node's refusal. A script may return any code.
+
+    >>> has_node_wording(b"-CLUSTERDOWN The cluster is down"), has_node_wording(b"-LOADING trucks")
+    (True, False)
+    """
+    return _NODE_TEXTS.match(wire) is not None
+
+
+def list_codes(*beginnings: bytes) -> frozenset[str]:
+    """Return the first words of errors, as ``ErrorReply.code`` has them.
+
+    >>> sorted(list_codes(*REDIRECTS))
+    ['ASK', 'MOVED']
+    """
+    return frozenset([beginning[1:].split()[0].decode() for beginning in beginnings])
