@@ -12,6 +12,7 @@ from sentrio.cluster.router.encoded import read_items, read_text, write_items
 from sentrio.cluster.router.planning.cursors import SCANS, ScanStep
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.request import Callback, RequestGroup
+from sentrio.node.engine.command import Command
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, Reply
 
@@ -31,20 +32,20 @@ class Scans:
         if is_global and not client.try_fence(call, call.argv[1] == b"0"):
             return NO_REPLY
         batch, index = client.add()
-        self._send_step(client, call, [], partial(batch.fulfill, index))
+        self._send_step(client, call.command, call.argv, [], partial(batch.fulfill, index))
         return NO_REPLY
 
     def _send_step(
         self,
         client: Client,
-        call: Call,
+        command: Command,
+        argv: list[bytes],
         keys: list[bytes],
         reply: Callable[[bytes], None],
     ) -> None:
         """``keys`` are the encoded ones that earlier masters have returned for this request."""
-        argv = call.argv
         dispatcher = self._dispatcher
-        step = ScanStep(dispatcher, call.command, argv)
+        step = ScanStep(dispatcher, command, argv)
 
         def take(wire: bytes) -> None:
             wire = step.rewrite_reply(wire, dispatcher.origin.run_id)
@@ -54,7 +55,7 @@ class Scans:
                 # As on one server, a single call returns all keys if they are fewer than COUNT.
                 if step.has_next_master and len(found) < _find_count(argv):
                     following = [argv[0], read_text(cursor), *argv[2:]]
-                    self._send_step(client, call.command, following, found, reply)
+                    self._send_step(client, command, following, found, reply)
                     return
                 wire = write_items([cursor, write_items(found)])
             if step.needs_refresh:

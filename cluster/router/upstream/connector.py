@@ -21,7 +21,7 @@ from sentrio.node.engine.suspension import BUSY
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR, MalformedReply
 from sentrio.node.protocol.resp import encode_error, encode_request
-from sentrio.node.system.network import CONNECT_TIMEOUT_SECONDS, Network
+from sentrio.node.system.network import CONNECT_TIMEOUT_SECONDS, SecureConnector
 from sentrio.node.system.wire import SocketWire
 
 READ_BYTES: Final = 4096
@@ -33,7 +33,9 @@ URGENT: Final = frozenset((b"script|kill", b"function|kill", b"function|stats"))
 class Connector:
     """Opens the connections of pools."""
 
-    def __init__(self, dispatcher: Dispatcher, discovery: Discovery, network: Network) -> None:
+    def __init__(
+        self, dispatcher: Dispatcher, discovery: Discovery, network: SecureConnector
+    ) -> None:
         self._dispatcher = dispatcher
         self._discovery = discovery
         self._network = network
