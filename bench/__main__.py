@@ -69,7 +69,7 @@ def main(quick: bool, path: Path | None) -> None:
 @main.command()
 @click.pass_context
 def publish(context: click.Context) -> list[Result]:
-    """Run the benchmarks of docs/performance.md (30 minutes).
+    """Run the benchmarks of docs/performance.md (40 minutes).
 
     The results go to docs/performance.json, from which `python -m docs.pages` writes the page. To
     repeat one of them: `./run bench --json docs/performance.json NAME`.

@@ -73,6 +73,12 @@ def seconds_option(default: float, text: str = "Approximate length of a round.")
     return SizeOption("--seconds", default, 0.2, text, type=positive, metavar="S")
 
 
+def list_option(flag: str, default: Sequence[object], text: str, **more: Any) -> SizeOption:
+    """Return a repeatable option, whose value is a list."""
+    more |= {"multiple": True, "callback": lambda _context, _option, given: list(given)}
+    return SizeOption(flag, default, default, f"{text} May be repeated.", **more)
+
+
 def selection_option(
     flag: str, choices: Sequence[str], default: Sequence[str], quick_count: int = 1
 ) -> SizeOption:

@@ -8,8 +8,9 @@ from typing import Final
 from bench.benchmark import Benchmark
 
 # Subcommands, and the modules whose function `run` implements them. `publish` runs these, and
-# docs/performance.md shows them. With their default options, they take 30 minutes together at most.
+# docs/performance.md shows them. With their default options, they take 40 minutes together at most.
 PUBLISHED: Final = {
+    "cost": "bench.cost.comparison",
     "cpu": "bench.cpu.comparison",
     "throughput": "bench.throughput",
     "failover": "bench.failover",

@@ -42,14 +42,14 @@ def make_batches(groups: Iterable[Sequence[Request]], size: int = PIPELINE) -> l
     return [*batches, Batch(b"".join(parts), len(parts))] if parts else batches
 
 
-def read_processor_seconds(server: ServerProcess) -> float:
-    """Return the time that all threads of a server have run, to the nanosecond. Needs Linux."""
+def read_processor_seconds(pid: int) -> float:
+    """Return the time that all threads of a process have run, to the nanosecond. Needs Linux."""
     # The clock of a running process lags by up to a tick of the scheduler, so wait until it sleeps.
-    status = Path(f"/proc/{server.pid}/status")
+    status = Path(f"/proc/{pid}/status")
     deadline = time.monotonic() + MAX_TICK_SECONDS
     while b"State:\tR" in status.read_bytes() and time.monotonic() < deadline:
         os.sched_yield()
-    return time.clock_gettime((~server.pid << 3) | 2)  # what clock_getcpuclockid(3) computes
+    return time.clock_gettime((~pid << 3) | 2)  # what clock_getcpuclockid(3) computes
 
 
 class Driver:
@@ -100,7 +100,7 @@ class Driver:
                 missing[descriptor] = batch.count
                 clients[descriptor][0].sendall(batch.wire)
 
-            began = read_processor_seconds(self.server)
+            began = read_processor_seconds(self.server.pid)
             for descriptor in clients:
                 send_next(descriptor)
             while missing:
@@ -111,7 +111,7 @@ class Driver:
                     missing[descriptor] -= len(found)
                     if not missing[descriptor]:
                         send_next(descriptor)
-            return read_processor_seconds(self.server) - began, replies
+            return read_processor_seconds(self.server.pid) - began, replies
 
     def _fail(self, fault: str) -> NoReturn:
         raise RuntimeError(f"{self.server.name} {fault}")

@@ -119,6 +119,22 @@ def _list_missed(tables: Sequence[Table]) -> Iterator[Block]:
 # The sections.
 
 
+def _describe_cost(result: Result) -> Iterator[Block]:
+    three, one = result["3 shards"], result["1 shard"]
+    growth = max(result["Small changes"].rows, key=lambda row: row.ratio)
+    yield f"""
+        This benchmark counts the processor time of all processes, for {len(one.rows) - 2}
+        operations that plain clients send without hash tags. It compares with one Redis that has an
+        append-only file and a replica. In the geometric mean, **three shards need
+        {_ratio(three[MEAN])} the time of Redis, and one shard {_ratio(one[MEAN])}**. The worst
+        operations need {_ratio(three.rows[1])} and {_ratio(one.rows[1])}. A small change to a key
+        of {result.options["elements"]:,} elements costs at most {_ratio(growth)} as much as the
+        same change to a key of 100."""
+    means = [replace(table[MEAN], name=table.title) for table in (three, one)]
+    title = "Processor time of all processes per operation, geometric mean (lower is better)"
+    yield _chart("cost", title, three, means)
+
+
 def _describe_cpu(result: Result) -> Iterator[Block]:
     setups = {title: result[title].rows[1:] for title in CPU_SETUPS}
     plain, replicated, clustered = (_ratio(result[title][MEAN]) for title in CPU_SETUPS)
@@ -314,6 +330,12 @@ def _describe_reshard(result: Result) -> Iterator[Block]:
 
 # By the name of the benchmark.
 SECTIONS: Final = {
+    "cost": Section(
+        "The whole cluster",
+        "`sentrio up` with its defaults: a router, synchronous replicas, append-only files and "
+        "three sentinels",
+        _describe_cost,
+    ),
     "cpu": Section(
         "Processor time per request",
         "one node, without a router, sentinels or synchronous replication",

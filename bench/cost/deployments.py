@@ -1,0 +1,118 @@
+"""The sides of the comparison: their processes, their data, and their processor time."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from tempfile import TemporaryDirectory
+from typing import Final
+
+import click
+import psutil
+
+from bench.benchmark import list_option
+from bench.cost.operation import Data
+from bench.cpu.driver import read_processor_seconds
+from sentrio.testing import ServerProcess, free_port
+from sentrio.testing.ports import HOST, free_port_range
+from tests.wire import Client, info
+
+ROLES: Final = ("router", "masters", "replicas", "rest")
+"""The rest are the sentinels, the supervisor and the console."""
+TIMEOUT_SECONDS: Final = 300.0
+SHARDS_OPTION: Final = list_option(
+    "--shards", [3, 1], "The number of shards.", type=click.IntRange(1, 50), metavar="N"
+)
+
+
+class Deployment:
+    """Servers that clients reach at one port.
+
+    ``roots`` are the processes from which all others descend. ``nodes`` has the port of each node,
+    by its process ID.
+    """
+
+    def __init__(
+        self, name: str, port: int, roots: Sequence[int], nodes: Mapping[int, int], router: int = 0
+    ) -> None:
+        self.name = name
+        self.address = (HOST, port)
+        self._roots = roots
+        self._nodes = nodes
+        self._router = router
+        self._stored: set[Data] = set()
+
+    def store(self, data: Iterable[Data]) -> None:
+        """Store those of the data that have not been stored yet. Raises RuntimeError."""
+        with Client(self.address, timeout=TIMEOUT_SECONDS) as client:
+            for each in data:
+                if each not in self._stored:
+                    client.send_all(each.generate(), at_once=50)
+                    self._stored.add(each)
+
+    def find_roles(self) -> dict[int, str]:
+        """Return the current roles of the router and the nodes, by process ID."""
+        roles = {self._router: "router"}
+        for pid, port in self._nodes.items():
+            with Client(port) as client:
+                is_master = info(client, "replication")["role"] == "master"
+            roles[pid] = "masters" if is_master else "replicas"
+        return roles
+
+    def read_times(self, roles: Mapping[int, str]) -> Counter[str]:
+        """Return the microseconds of processor time that each role has used so far.
+
+        A forked child, such as one that rewrites the append-only file, counts for its parent.
+        """
+        times: Counter[str] = Counter()
+        for root in map(psutil.Process, self._roots):
+            for process in (root, *root.children(recursive=True)):
+                with suppress(psutil.NoSuchProcess, OSError):  # a child that has just ended
+                    role = roles.get(process.pid) or roles.get(process.ppid(), "rest")
+                    ended = process.cpu_times()
+                    seconds = ended.children_user + ended.children_system
+                    times[role] += round((seconds + read_processor_seconds(process.pid)) * 1e6)
+        return times
+
+
+@contextmanager
+def start_redis(command: list[str]) -> Iterator[Deployment]:
+    """Run a master and its replica, each with an append-only file."""
+    directives = ("--save", "", "--appendonly", "yes", "--repl-diskless-sync-delay", "0")
+    with (
+        ServerProcess(command, *directives) as master,
+        ServerProcess(command, *directives) as replica,
+    ):
+        replica.call("REPLICAOF", *master.address)
+        replica.wait_until_synchronized()
+        nodes = {master.pid: master.port, replica.pid: replica.port}
+        yield Deployment("Redis", master.port, list(nodes), nodes)
+
+
+@contextmanager
+def start_sentrio(node: Sequence[str], shards: int, *options: str) -> Iterator[Deployment]:
+    """Run `sentrio up` of the program whose command for a node is given. Raises RuntimeError."""
+    with TemporaryDirectory() as folder:
+
+        def run(*words: str) -> subprocess.CompletedProcess[str]:
+            command = [*node[:-1], *words, "--dir", folder]
+            return subprocess.run(command, capture_output=True, text=True, check=False)
+
+        ports = ["--port", str(free_port_range(max(2 * shards, 3))), "--router", str(free_port())]
+        try:
+            done = run("up", "--wait", "--json", "--shards", str(shards), *ports, *options)
+            if done.returncode:
+                raise RuntimeError(f"`sentrio up` has failed: {done.stderr.splitlines()[-1]}")
+            found = json.loads(done.stdout)
+            yield Deployment(
+                "1 shard" if shards == 1 else f"{shards} shards",
+                found["router"]["port"],
+                [found["process_id"]],
+                {each["process_id"]: each["port"] for each in found["nodes"]},
+                found["router"]["process_id"],
+            )
+        finally:
+            run("down")
