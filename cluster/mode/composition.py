@@ -17,6 +17,7 @@ from sentrio.cluster.mode.commands.transactions import TransactionCommands
 from sentrio.cluster.mode.completion_log import CompletionLog
 from sentrio.cluster.mode.component import ClusterMode
 from sentrio.cluster.mode.held_messages import HeldMessages
+from sentrio.cluster.mode.migration.open_slots import OpenSlots
 from sentrio.cluster.mode.migration.other_databases import OtherDatabases
 from sentrio.cluster.mode.migration.sent_keys import SentKeys
 from sentrio.cluster.mode.modules.component import ClusterShards
@@ -61,6 +62,7 @@ def install_mode(server: Server, node: NodeComponents) -> list[Component]:
     migration = cluster.migration
     completions = CompletionLog(cluster)
     shards = ClusterShards(server, cluster, node.modules)
+    open_slots = OpenSlots(server, cluster, node.migration)
     return [
         cluster,
         migration,
@@ -69,6 +71,7 @@ def install_mode(server: Server, node: NodeComponents) -> list[Component]:
         messages,
         cluster.transactions,
         SentKeys(cluster, node.migration),
+        open_slots,
         ClusterCommands(engine, cluster),
         queries,
         SlotCommands(engine, cluster, OtherDatabases(server, cluster, node.migration)),
@@ -79,7 +82,7 @@ def install_mode(server: Server, node: NodeComponents) -> list[Component]:
         SharedSettings(server, cluster, node),
         SettingsCommand(engine, cluster),
         RouterRegistry(engine, cluster),
-        TransactionCommands(engine, cluster),
+        TransactionCommands(engine, cluster, open_slots),
         shards,
         ModuleCommands(engine, shards),
     ]

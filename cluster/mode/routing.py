@@ -10,6 +10,7 @@ Follows ``getNodeByQuery`` and ``clusterRedirectClient`` in cluster.c of Redis 7
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from sentrio.cluster.machine.state import ClusterNode, State, slot_bits
@@ -17,9 +18,9 @@ from sentrio.cluster.mode.endpoints import ENDPOINT_IP, find_audience, find_host
 from sentrio.node.engine.command import MOVABLEKEYS, READONLY, WRITE, Command
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.engine import Engine
-from sentrio.node.engine.proxies import note_refusal
+from sentrio.node.engine.proxies import note_refusal, serves_router
 from sentrio.node.engine.reply_marks import ACCESS_READ
-from sentrio.node.engine.session import Session
+from sentrio.node.engine.session import GATE_CACHING, Session
 from sentrio.node.engine.transaction import QueuedCommand
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.keyspace import Keyspace
@@ -54,6 +55,8 @@ class Redirector:
         "endpoint",
         "reads_when_down",
         "channels_when_down",
+        "finished_slots",
+        "on_split",
         "_engine",
         "_keyspace",
         "_kinds",
@@ -66,6 +69,10 @@ class Redirector:
         self.endpoint = ENDPOINT_IP  # cluster-preferred-endpoint-type
         self.reads_when_down = False  # cluster-allow-reads-when-down
         self.channels_when_down = True  # cluster-allow-pubsubshard-when-down
+        # Slots whose migration this node has finished in place of a tool, which may still be alive.
+        self.finished_slots: set[int] = set()
+        # Called with a migrating slot if a router's request may have to wait until it has moved.
+        self.on_split: list[Callable[[int], None]] = []
         self._engine = engine
         self._keyspace: Keyspace = engine.keyspace
         self._kinds: dict[Command, int] = {}  # cache of find_kind()
@@ -228,6 +235,9 @@ class Redirector:
                 return None if answer is SERVE_HERE else answer
         if owner is state.myself:
             return None
+        if is_migrate and kind != TRANSACTION and slot in self.finished_slots:
+            if not any(key in session.db.table for key in keys):
+                return None  # The reply is NOKEY, after which a tool goes on. MOVED would stop it.
         if owner is state.myself.master and not flags & WRITE:
             if session.modes.read_only or kind == CHANNELS:
                 return None
@@ -270,6 +280,7 @@ class Redirector:
                     db = self._find_database(argv[1], db)
                 elif (target is not None or asked) and _spans_databases(command, argv, db):
                     # Whether the key exists in the other database, on either node, is unknown.
+                    self._report_split(session, slot)
                     return TRY_AGAIN
                 for key in self._keys_of(command, argv):
                     if db.peek(key) is None:
@@ -277,6 +288,9 @@ class Redirector:
                     else:
                         present += 1
         if target is not None and missing:
+            # A router can follow ASK only with a request that leaves no state on its connection.
+            if multi_key or requests[0][0].name == b"watch" or session.gate & GATE_CACHING:
+                self._report_split(session, slot)
             if present:
                 return TRY_AGAIN
             if self._engine.marks_replies:
@@ -288,6 +302,11 @@ class Redirector:
                 return TRY_AGAIN
             return SERVE_HERE
         return None
+
+    def _report_split(self, session: Session, slot: int) -> None:
+        if serves_router(session):
+            for notify in self.on_split:
+                notify(slot)
 
     def _find_database(self, number: bytes, current: Database) -> Database:
         """Return the database that SELECT would choose. If it would fail, that is ``current``."""

@@ -153,6 +153,14 @@ CLUSTER: Final[list[Directive]] = [
         INT_MAX,
         "Number of finished slot migrations that CLUSTER GETSLOTMIGRATIONS shows.",
     ),
+    Integer(
+        "cluster-open-slot-timeout",
+        2000,
+        0,
+        INT_MAX,
+        "Milliseconds that a router's transactions wait for a slot that is moving key by key, "
+        "before its source finishes the move itself; 0 to leave that to the tool.",
+    ),
     Memory(
         "slot-migration-max-failover-repl-bytes",
         0,

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine.transactions.messages import (
     COMMIT,
@@ -18,6 +18,11 @@ from sentrio.node.engine.arguments import arity_error
 from sentrio.node.engine.command import WRITE, Group
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import OK, Encoded, Reply, ReplyError
+
+if TYPE_CHECKING:
+    from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.cluster.mode.migration.open_slots import OpenSlots
+    from sentrio.node.engine.engine import Engine
 
 GROUP: Final = Group("cluster")
 
@@ -33,6 +38,12 @@ NEEDS_ALL_RIGHTS: Final = b"NOPERM Only a user with all rights may coordinate tr
 
 class TransactionCommands(ClusterFamily):
     """CLUSTER TRANSACTION and its relatives."""
+
+    def __init__(
+        self, engine: Engine, cluster: ClusterMode | None, open_slots: OpenSlots | None = None
+    ) -> None:
+        super().__init__(engine, cluster)
+        self._open_slots = open_slots
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
@@ -69,6 +80,8 @@ class TransactionCommands(ClusterFamily):
                 raise ReplyError(NEEDS_ALL_RIGHTS)
             if request.ending in (PREPARE, COMMIT) and not ctx.running.flags & WRITE:
                 raise ValueError("its ending needs CLUSTER TRANSACTION")
+            if self._mode.state.migrating and self._open_slots is not None:
+                self._open_slots.note_request(request.locks)
             return Encoded(transactions.receive(ctx, request))
         except (ValueError, IndexError) as error:
             raise ReplyError(

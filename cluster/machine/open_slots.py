@@ -1,0 +1,62 @@
+"""Decides how the source of a key-by-key move continues it, from what the target reports.
+
+The source only ever finishes a move. Cancelling is not safe: the tool may be alive, and would go on
+to move keys, or to assign the slot, while the source serves the slot as its own.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+
+from sentrio.cluster.machine.state import ClusterNode, State
+from sentrio.node.client.topology import View
+
+
+class Step(Enum):
+    """The next step of a move. They are those of a resharding tool, in the same order."""
+
+    IMPORT = auto()  # SETSLOT IMPORTING on the target
+    SEND_KEYS = auto()  # MIGRATE
+    ASSIGN = auto()  # SETSLOT NODE on the target. Gossip then tells all nodes, also the source
+
+
+class Obstacle(Exception):
+    """A move cannot continue now. The text says why."""
+
+
+def find_target(state: State, slot: int) -> ClusterNode:
+    """Return the current master of the shard that a slot is migrating to. Raises Obstacle."""
+    named = state.migrating[slot]
+    if named.is_master and not named.failed and named.has_address:
+        return named
+    masters = [node for node in state.masters() if node.shard == named.shard]
+    target = max(masters, key=lambda node: node.config_epoch, default=None)
+    if target is None or target is state.myself or target.failed or not target.has_address:
+        raise Obstacle(f"The shard of the target {named.name} has no master")
+    return target
+
+
+def choose_step(myself: ClusterNode, slot: int, has_keys: bool, view: View) -> Step | None:
+    """Return the next step, or None if the target has taken the slot. Raises Obstacle.
+
+    ``view`` is the target's, and ``has_keys`` says whether the source has keys of the slot.
+    """
+    target = view.own
+    owner = view.owner(slot)
+    if owner == target.id:
+        return None
+    if not target.is_master:
+        raise Obstacle("The target has become a replica")
+    if owner != myself.name:
+        # This node may have been replaced without knowing it.
+        raise Obstacle("The target does not take this node for the slot's owner")
+    if target.importing.get(slot) != myself.name:
+        return Step.IMPORT
+    if has_keys:
+        return Step.SEND_KEYS
+    # The target's claim must have a greater epoch than this node's, or Redis would give the slot
+    # back and delete its keys. Of two masters with equal epochs, either may be about to bump its.
+    epoch = myself.config_epoch
+    if epoch and (view.lines[myself.name].epoch < epoch or target.epoch == epoch):
+        raise Obstacle("The target has not learned this node's config epoch")
+    return Step.ASSIGN

@@ -1,0 +1,210 @@
+"""Finishes the key-by-key moves that transactions are waiting for.
+
+While a slot's keys are on two nodes, it cannot be locked, and a router's request with several of
+its keys may not be served. The tool that has opened the slot may have died. So once such a request
+has waited for `cluster-open-slot-timeout`, the source takes the remaining steps itself
+(:mod:`sentrio.cluster.machine.open_slots`). Each step can be repeated, so a tool that is merely
+slow finds its work done, and a successor of either node can start over.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from sentrio.cluster.machine.open_slots import Obstacle, Step, choose_step, find_target
+from sentrio.cluster.machine.transactions.locks import WHOLE_SHARD, Locks
+from sentrio.cluster.mode.migration.dialer import MigrationDialer, Rejected
+from sentrio.cluster.mode.migration.other_databases import make_migrate
+from sentrio.node.client.codec import Word, encode_requests
+from sentrio.node.client.errors import ErrorReply
+from sentrio.node.client.topology import NotClusterNodes, parse_view
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.protocol.resp import Error, Reply
+from sentrio.node.replication.sync.confirmation import await_commit
+from sentrio.node.server.waiting import wait_for_script
+
+if TYPE_CHECKING:
+    from sentrio.cluster.machine.state import ClusterNode
+    from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.node.keyspace.database import Database
+    from sentrio.node.migration.migration import Migration
+    from sentrio.node.server.server import Server
+
+RETRY_SECONDS: Final = 0.5
+
+
+class OpenSlots(Component):
+    """The migrating slots that transactions have asked for, and the tasks that finish them."""
+
+    def __init__(self, server: Server, cluster: ClusterMode, migration: Migration) -> None:
+        super().__init__(server.engine)
+        self._server = server
+        self._cluster = cluster
+        self._migration = migration
+        self._dialer = MigrationDialer(server, cluster)
+        self._nursery: trio.Nursery | None = None
+        self._wanted_at_ns: dict[int, int] = {}  # when a transaction first asked for each slot
+        self._busy_shards: set[str] = set()  # the targets that have a task, one each
+        self._warnings: dict[int, str] = {}  # the last one about each wanted slot
+        cluster.redirector.on_split.append(self._note_wanted)
+
+    def note_request(self, locks: Locks) -> None:
+        """Note the open slots that keep a transaction from taking these locks."""
+        migrating = self._cluster.state.migrating
+        slots = list(locks)
+        if WHOLE_SHARD in locks:
+            slots += [slot for slot, target in migrating.items() if not target.slot_count]
+        for slot in slots:
+            self._note_wanted(slot)
+
+    def _note_wanted(self, slot: int) -> None:
+        if slot in self._cluster.state.migrating and slot not in self._wanted_at_ns:
+            self._wanted_at_ns[slot] = self.engine.ended_ns
+            self._server.end_idling()
+
+    def tick(self, now_ns: int) -> None:
+        if not self._wanted_at_ns or self._nursery is None:
+            return
+        migrating = self._cluster.state.migrating
+        timeout_ns = self.engine.config.integer("cluster-open-slot-timeout") * 1_000_000
+        due: dict[str, list[int]] = {}
+        for slot, wanted_at_ns in list(self._wanted_at_ns.items()):
+            if slot not in migrating or not timeout_ns:
+                del self._wanted_at_ns[slot]
+                self._warnings.pop(slot, None)
+            elif now_ns - wanted_at_ns >= timeout_ns:
+                due.setdefault(migrating[slot].shard, []).append(slot)
+        for shard in sorted(due.keys() - self._busy_shards):
+            self._busy_shards.add(shard)
+            self._nursery.start_soon(self._finish_all, shard, due[shard])
+
+    def idle_time(self) -> float:
+        return 0.0 if self._wanted_at_ns else MAX_IDLE_SECONDS
+
+    async def run(self) -> None:
+        try:
+            async with trio.open_nursery() as self._nursery:
+                await trio.sleep_forever()
+        finally:
+            self._nursery = None
+
+    async def _finish_all(self, shard: str, slots: list[int]) -> None:
+        for slot in slots:
+            try:
+                await self._finish(slot)
+            except (Obstacle, Rejected, NotClusterNodes) as error:
+                self._warn(slot, str(error))
+        await trio.sleep(RETRY_SECONDS)
+        self._busy_shards.remove(shard)
+
+    def _warn(self, slot: int, reason: str) -> None:
+        if slot in self._cluster.state.migrating and self._warnings.get(slot) != reason:
+            self._warnings[slot] = reason
+            self._server.log.warning(
+                f"Transactions wait for slot {slot}, whose migration cannot be finished yet. "
+                f"{reason}. If this lasts, run `sentrio cluster fix`."
+            )
+
+    async def _finish(self, slot: int) -> None:
+        """Take steps until the target has the slot. Raises Obstacle, Rejected, NotClusterNodes."""
+        cluster = self._cluster
+        while True:
+            await wait_for_script(self.engine)
+            target = self._follow_target(slot)
+            view = parse_view(await self._call(target, "NODES"))
+            await self._check_move(slot, target)
+            step = choose_step(cluster.state.myself, slot, cluster.count_keys(slot) > 0, view)
+            if step is None:
+                return
+            if step is Step.IMPORT:
+                await self._call(target, "SETSLOT", slot, "IMPORTING", cluster.state.myself.name)
+            elif step is Step.SEND_KEYS:
+                await self._send_keys(slot, target)
+            else:
+                await self._assign(slot, target)
+                return
+
+    def _follow_target(self, slot: int) -> ClusterNode:
+        """Let the slot migrate to the current master of the target's shard, and return that."""
+        cluster = self._cluster
+        self._check_source(slot)
+        target = find_target(cluster.state, slot)
+        if target is not cluster.state.migrating[slot]:
+            cluster.state.migrating[slot] = target
+            cluster.machine.save()
+            cluster.settle()
+        return target
+
+    def _check_source(self, slot: int) -> None:
+        machine = self._cluster.machine
+        state = machine.state
+        if slot not in state.migrating or state.owners[slot] is not state.myself:
+            raise Obstacle("The slot is no longer migrating")
+        if machine.failures.may_lack_data:
+            raise Obstacle("This node has restarted, and its replicas may have more keys")
+        if not state.up or machine.shard.is_frozen or not self.engine.keyspace.expiring:
+            raise Obstacle("This node may not change its data now")
+
+    async def _check_move(self, slot: int, target: ClusterNode) -> None:
+        """Raise Obstacle if anything has changed while the task was waiting."""
+        await wait_for_script(self.engine)
+        self._check_source(slot)
+        if self._cluster.state.migrating[slot] is not target:
+            raise Obstacle("The slot has another target now")
+
+    async def _call(self, target: ClusterNode, *words: Word) -> object:
+        reply = await self._dialer.call(target, encode_requests([("CLUSTER", *words)]), "target")
+        if isinstance(reply, ErrorReply):
+            raise Obstacle(
+                f"The target has refused CLUSTER {words[0]!s} from masteruser: "
+                + reply.text.rstrip(".")
+            )
+        return reply
+
+    async def _send_keys(self, slot: int, target: ClusterNode) -> None:
+        """Send the slot's keys in all databases. Raises Obstacle unless some of them have gone."""
+        count = self._cluster.count_keys(slot)
+        for db, keys in self._cluster.contents.batches([slot]):
+            # A tool, or the repetition of an interrupted MIGRATE, may be sending some of them.
+            await self._migrate(
+                db, [key for key in keys if not self._migration.is_key_migrating(key)], target
+            )
+            await self._check_move(slot, target)
+        if self._cluster.count_keys(slot) >= count:
+            raise Obstacle("Another MIGRATE of its keys has not ended")
+
+    async def _migrate(self, db: Database, keys: list[bytes], target: ClusterNode) -> None:
+        config = self.engine.config
+        words = make_migrate(config, target, db.index, config.integer("cluster-node-timeout"))
+        replies: list[Reply] = []
+        ended = trio.Event()
+
+        def note_end(reply: Reply) -> None:
+            replies.append(reply)
+            ended.set()
+
+        self.engine.refresh()
+        # Clients see this node's value as long as it has the key, so a copy at the target is stale.
+        has_begun = self._migration.move(db, [*words, b"REPLACE", b"KEYS", *keys], note_end)
+        self.engine.propagation.settle_background()  # keys may have expired
+        if has_begun:
+            await ended.wait()
+            if type(reply := replies[0]) is Error:
+                raise Obstacle("MIGRATE has failed: " + reply.text.decode(errors="replace"))
+
+    async def _assign(self, slot: int, target: ClusterNode) -> None:
+        cluster = self._cluster
+        # A successor must not have keys of the slot, and a deposed master must not get further.
+        if cluster.machine.shard.is_serving and not await await_commit(cluster.sync):
+            raise Obstacle("This node is no longer the master of its shard")
+        await self._check_move(slot, target)
+        if cluster.count_keys(slot):
+            raise Obstacle("The slot has got new keys")  # an operator has closed and reopened it
+        cluster.redirector.finished_slots.add(slot)
+        await self._call(target, "SETSLOT", slot, "NODE", target.name)
+        self._server.log.notice(
+            f"Finished the migration of slot {slot} to {target.name}, because transactions were "
+            "waiting for it"
+        )

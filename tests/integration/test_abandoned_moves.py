@@ -1,0 +1,61 @@
+"""The source finishes a key-by-key move that a tool has left, without synchronous replication."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import pytest
+
+from sentrio.node.protocol.slots import key_slot
+from sentrio.testing import ClusterNode, RouterProcess
+from tests.clusters import OURS, REAL, make_cluster, read_keys, requiring_password
+from tests.conftest import require_oracle
+from tests.wire import OK, Client, call
+
+SLOT: Final = key_slot(b"b")  # of the first master
+KEYS: Final = [b"{b}%d" % number for number in range(700)]  # more than one MIGRATE takes
+DIRECTIVES: Final = ("--cluster-allow-replica-migration", "no")
+
+
+def abandon_move(source: ClusterNode, target: ClusterNode) -> None:
+    """Fill the slot, open it, and move one key."""
+    call(source, "CONFIG", "SET", "cluster-open-slot-timeout", 100)
+    call(source, "MSET", *[word for key in KEYS for word in (key, key)])
+    call(target, "CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.id)
+    call(source, "CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.id)
+    call(source, "MIGRATE", target.ip, target.port, KEYS[0], 0, 60_000)
+
+
+def test_a_move_to_a_new_master_is_finished_with_the_nodes_password() -> None:
+    with make_cluster([OURS] * 2, directives=DIRECTIVES) as cluster:
+        source, target = cluster.form(1).nodes
+        abandon_move(source, target)
+        with requiring_password(cluster.nodes, "secret", "masterauth"):
+            # A lock on the whole shard has to wait for a target without slots.
+            lock = ("CLUSTER", "TRANSACTION_RO", "id", "TRY", "16384", "", "RELEASE", "")
+            cluster.wait_until(lambda: source.call(*lock)[0] != "UNAVAILABLE", "the lock")
+        assert (read_keys(source), read_keys(target)) == (set(), set(KEYS))
+
+
+@pytest.mark.long
+def test_a_move_is_finished_with_the_successor_of_the_target() -> None:
+    with make_cluster([OURS] * 3, directives=DIRECTIVES) as cluster:
+        source, target, successor = cluster.form(2, {2: 1}).nodes
+        abandon_move(source, target)
+        call(successor, "CLUSTER", "FAILOVER")
+        cluster.wait_until(lambda: not target.is_master, "the failover")
+        with RouterProcess([source]) as router, Client(router) as client:
+            assert client("MGET", *KEYS, "a") == [*KEYS, client("GET", "a")]
+        assert (read_keys(source), read_keys(successor)) == (set(), set(KEYS))
+
+
+@pytest.mark.long
+def test_a_move_to_redis_is_finished() -> None:
+    with make_cluster([OURS, REAL], require_oracle(), DIRECTIVES) as cluster:
+        source, target = cluster.form(2).nodes
+        abandon_move(source, target)
+        with Client(source) as client:
+            assert client("CLIENT", "SETNAME", "sentrio-router") == OK
+            client("MGET", *KEYS[:2])
+        cluster.wait_until(lambda: source.view().owner(SLOT) == target.id, "the end of the move")
+        assert (read_keys(source), read_keys(target)) == (set(), set(KEYS))
