@@ -9,7 +9,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from sentrio.node.protocol import refusals
+from sentrio.node.protocol.refusals import CONNECTION_KEEPS_CLOSING, NODE_IS_FULL
+from sentrio.node.protocol.refusals import UNCONFIRMED as UNCONFIRMED_WORD
 
 MOVED: Final = b"-MOVED "
 TRY_AGAIN: Final = b"-TRYAGAIN "
@@ -18,7 +19,7 @@ READ_ONLY: Final = b"-READONLY "
 BUSY: Final = b"-BUSY "  # the node is running a long script
 UNBLOCKED: Final = b"-UNBLOCKED "  # a master has become a replica while the client was blocked
 # The request was executed, but may be rolled back. Reads get it if they share a batch with a write.
-UNCONFIRMED: Final = b"-" + refusals.UNCONFIRMED
+UNCONFIRMED: Final = b"-" + UNCONFIRMED_WORD
 
 # Another node has the request's keys.
 REDIRECTS: Final = (MOVED, b"-ASK ")
@@ -37,7 +38,7 @@ TRANSIENT: Final = (TRY_AGAIN, BUSY, *OUTAGES)
 # The errors of a fault in the cluster, which a single server would not have given.
 CLUSTER_FAULTS: Final = (
     *(*NOT_EXECUTED, UNCONFIRMED),
-    *(b"-" + refusals.NODE_IS_FULL, b"-" + refusals.CONNECTION_KEEPS_CLOSING),
+    *(b"-" + NODE_IS_FULL, b"-" + CONNECTION_KEEPS_CLOSING),
 )
 # Authentication and ACL errors, which a retry cannot fix.
 DENIALS: Final = (b"-NOPERM ", b"-NOAUTH ", b"-WRONGPASS ")
