@@ -106,7 +106,7 @@ class Broadcasts:
 
     def warn_missed(self, command: Command, target: UpstreamNode) -> None:
         """Log that a node has missed a change of settings."""
-        is_shared = command.name in (b"config|set", *CONFIRMED)
+        is_shared = command.name == b"config|set" or command.name in CONFIRMED
         if changes_settings(command) and not is_shared:
             self._dispatcher.engine.log.warning(
                 f"'{command.name.decode()}' has not reached {target}, which is down or does not "
