@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.cluster.machine.slots import pattern_slot
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.cursor import ArgumentCursor
-from sentrio.node.engine.proxies import adapt_cluster_error
+from sentrio.node.engine.proxies import adapt_cluster_error, serves_router
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import Reply, ReplyError
@@ -56,7 +56,9 @@ def _check_first(command: Command, check: Check) -> None:
 
     def checked(ctx: Session, argv: list[bytes]) -> Reply:
         try:
-            check(argv)
+            # The redirector has seen to it that the patterns of a router's SORT name keys here.
+            if check is not _check_sort or not serves_router(ctx):
+                check(argv)
         except ReplyError as error:
             raise ReplyError(adapt_cluster_error(ctx, error.text)) from None
         return handler(ctx, argv)

@@ -5,6 +5,9 @@ this node must serve the slot. It does if it owns the slot, if it is importing i
 sent ASKING, or if it is a replica of the owner and the client has sent READONLY. While a slot is
 migrating to another node, requests for keys that have moved already are redirected there.
 
+A router's requests are not limited to one slot. They run here if this node serves all their slots.
+Otherwise they get DISTRIBUTED, and the router executes them as a transaction over several shards.
+
 Follows ``getNodeByQuery`` and ``clusterRedirectClient`` in cluster.c of Redis 7.2.
 """
 
@@ -13,12 +16,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from sentrio.cluster.machine.slots import pattern_slot
 from sentrio.cluster.machine.state import ClusterNode, State, slot_bits
 from sentrio.cluster.mode.endpoints import ENDPOINT_IP, find_audience, find_host_and_port
-from sentrio.node.engine.command import MOVABLEKEYS, READONLY, WRITE, Command
+from sentrio.node.engine.command import MAY_REPLICATE, MOVABLEKEYS, READONLY, WRITE, Command
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.engine import Engine
-from sentrio.node.engine.proxies import note_refusal, serves_router
+from sentrio.node.engine.proxies import DISTRIBUTED, note_refusal, serves_router
 from sentrio.node.engine.reply_marks import ACCESS_READ
 from sentrio.node.engine.session import GATE_CACHING, Session
 from sentrio.node.engine.transaction import QueuedCommand
@@ -26,7 +30,8 @@ from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import Encoded, Error, Reply, encode_error
-from sentrio.node.protocol.slots import key_slot
+from sentrio.node.protocol.slots import SLOTS, key_slot
+from sentrio.node.services.keys.sort import find_patterns
 
 # How the redirector finds the keys of a command.
 NO_KEYS: Final = 0
@@ -37,6 +42,7 @@ TRANSACTION: Final = 4  # EXEC: the keys of all queued commands
 COUNTED: Final = 5  # the second argument is the number of keys, which follow it, as in EVAL
 EACH: Final = 6  # all arguments are keys
 PAIRS: Final = 7  # keys and values alternate
+PATTERNS: Final = 8  # SORT: as SPECIFIED, but BY and GET may name further keys
 
 CROSS_SLOT: Final = Error(b"CROSSSLOT Keys in request don't hash to the same slot")
 TRY_AGAIN: Final = Error(b"TRYAGAIN Multiple keys request during rehashing of slot")
@@ -57,6 +63,8 @@ class Redirector:
         "channels_when_down",
         "finished_slots",
         "on_split",
+        "exports",
+        "has_locks",
         "_engine",
         "_keyspace",
         "_kinds",
@@ -73,6 +81,8 @@ class Redirector:
         self.finished_slots: set[int] = set()
         # Called with a migrating slot if a router's request may have to wait until it has moved.
         self.on_split: list[Callable[[int], None]] = []
+        self.exports: list[int] = []  # the slots, as bits, of each atomic migration to another node
+        self.has_locks: Callable[[], bool] = bool  # whether any transaction holds a lock here
         self._engine = engine
         self._keyspace: Keyspace = engine.keyspace
         self._kinds: dict[Command, int] = {}  # cache of find_kind()
@@ -116,8 +126,12 @@ class Redirector:
             )
         state = self.state
         slot = self._find_common_slot(kind, command, argv)
+        if kind == PATTERNS and serves_router(session) and not self._has_patterns(argv):
+            return DISTRIBUTED
         if self._is_settled_here(slot):
             return None
+        if slot < 0 and kind != CHANNELS and serves_router(session):
+            return None if self._serves_keys(session, command, argv) else DISTRIBUTED
         if (
             kind == FIRST
             and slot in state.importing
@@ -135,7 +149,7 @@ class Redirector:
         """Return the slot of all keys of a request, or -1 if they have several or there is none."""
         if kind == FIRST:
             return key_slot(argv[1])
-        if kind >= EACH:
+        if kind == EACH or kind == PAIRS:  # noqa: PLR1714 (faster when compiled)
             return _common_slot(argv, 1, kind - EACH + 1)
         if kind == COUNTED and len(argv) > 3 and argv[2] == b"1":
             return key_slot(argv[3])
@@ -149,17 +163,57 @@ class Redirector:
             return False
         return not state.migrating or slot not in state.migrating
 
-    def _find_queue_slot(self, queue: list[QueuedCommand]) -> int:
-        """Like :meth:`_find_common_slot`, for a transaction."""
-        slot = -1
+    def serves_all_keys(self) -> bool:
+        """Return whether a request could use any key here now, so that it is sure to finish."""
+        state = self.state
+        if not state.up or state.myself.slot_count != SLOTS or state.migrating or self.exports:
+            return False
+        return not self.has_locks()
+
+    def _serves_keys(self, session: Session, command: Command, argv: list[bytes]) -> bool:
+        """Return whether a router's request with keys in several slots can run here."""
+        state = self.state
+        if state.up and state.myself.slot_count == SLOTS and not (state.migrating or self.exports):
+            return True
+        # A migration passes on the logged commands of its slots, and cannot divide a command.
+        is_logged = command.flags & (WRITE | MAY_REPLICATE) != 0
+        for key in self._keys_of(command, argv):
+            slot = key_slot(key)
+            if not self._is_settled_here(slot):
+                if not self._is_reserved(session, slot, command.flags):
+                    return False
+            if is_logged:
+                for slots in self.exports:
+                    if slots >> slot & 1:
+                        return False
+        return True
+
+    def _has_patterns(self, argv: list[bytes]) -> bool:
+        """Return whether this node has all keys that the patterns of a SORT may name."""
+        slot = key_slot(argv[1])
+        for pattern in find_patterns(argv):
+            if pattern_slot(pattern.prefix + b"*") != slot:
+                return self.serves_all_keys()
+        return True
+
+    def _is_queue_settled(self, session: Session, queue: list[QueuedCommand]) -> bool:
+        """Return whether this node serves all keys of a transaction without conditions."""
+        first = -1
         for queued in queue:
-            kind = self._find_kind(queued.command)
-            if kind != NO_KEYS:
-                found = self._find_common_slot(kind, queued.command, queued.argv)
-                if found < 0 or (slot >= 0 and found != slot):
-                    return -1
-                slot = found
-        return slot
+            command, argv = queued.command, queued.argv
+            kind = self._find_kind(command)
+            if kind == NO_KEYS:
+                continue
+            slot = self._find_common_slot(kind, command, argv)
+            if not session.is_proxy:
+                if first >= 0 and slot != first:
+                    return False
+                first = slot
+            elif slot < 0 and self._serves_keys(session, command, argv):
+                continue
+            if not self._is_settled_here(slot):
+                return False
+        return True
 
     def _find_kind(self, command: Command) -> int:
         kind = self._kinds.get(command)
@@ -173,7 +227,12 @@ class Redirector:
         if transaction is None or transaction.has_failed:
             return None
         transaction.is_asking = asking
-        if self._is_settled_here(self._find_queue_slot(transaction.queue)):
+        if session.is_proxy:
+            for queued in transaction.queue:
+                if self._find_kind(queued.command) == PATTERNS:
+                    if not self._has_patterns(queued.argv):
+                        return self.refuse(session, command, DISTRIBUTED)
+        if self._is_queue_settled(session, transaction.queue):
             return None
         requests = [(queued.command, queued.argv) for queued in transaction.queue]
         flags = command.flags | transaction.flags
@@ -217,7 +276,7 @@ class Redirector:
                 if owner is None and not self._is_reserved(session, slot, flags):
                     return UNBOUND
             elif slot != found:
-                return CROSS_SLOT
+                return DISTRIBUTED if serves_router(session) else CROSS_SLOT
         if owner is None or self._is_reserved(session, slot, flags):
             return None
         refusal = self._check_health(kind, flags)
@@ -335,6 +394,10 @@ class Redirector:
         keys = self._keys_of(command, argv)
         return key_slot(keys[0]) if keys else -1
 
+    def list_slots(self, command: Command, argv: list[bytes]) -> list[int]:
+        """Return the slot of each key of a request."""
+        return [key_slot(key) for key in self._keys_of(command, argv)]
+
     def redirect(self, session: Session, word: bytes, slot: int, node: ClusterNode) -> Error:
         """Make a ``MOVED`` or ``ASK`` error that names the node, and its port for this client.
 
@@ -364,6 +427,9 @@ class Redirector:
             error: Error | None = None
             if not state.up:
                 error = DOWN
+            elif _common_slot(wait.keys, 0, 1) < 0:
+                if any(state.owners[key_slot(key)] is not state.myself for key in wait.keys):
+                    error = DISTRIBUTED
             elif owner is None:
                 error = UNBOUND
             elif owner is not state.myself and slot not in state.importing:
@@ -423,6 +489,8 @@ def find_kind(command: Command) -> int:
         return FIRST
     if command.name == b"move":  # may have to wait although its only key can be served here
         return SPECIFIED
+    if command.name in (b"sort", b"sort_ro"):
+        return PATTERNS
     spec = command.spec
     keys = [keys for keys in spec.keys if keys.is_key]
     if spec.key_finder is None and not keys:

@@ -61,6 +61,8 @@ from sentrio.node.engine.session import (
 )
 from sentrio.node.engine.statistics import EngineStatistics
 from sentrio.node.engine.suspension import Suspension
+from sentrio.node.engine.tentative import Tentative
+from sentrio.node.engine.undo import keep_written_keys
 from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM
 from sentrio.node.keyspace.keyspace import Keyspace, KeyspaceStatistics
 from sentrio.node.protocol import refusals
@@ -100,6 +102,7 @@ class Engine:
     guards          checks that reject or postpone a request before it runs
     blocking        clients that wait in a blocking command or for a postponed request
     suspension      the long-running script that has yielded to the event loop, if any
+    tentative       rolls back a router's script that needs the keys of another shard
     offloading      passes slow reads to forked children
     observers       callbacks for executed commands (MONITOR, SLOWLOG, client tracking)
     propagation     collects the changes of commands, and appends them to `command_log`
@@ -137,6 +140,7 @@ class Engine:
         self.guards = Guards()
         self.blocking = Blocking(self)
         self.suspension = Suspension(self)
+        self.tentative = Tentative(self)
         self.offloading = Offloading(self)
         self.observers = EngineObservers()
         self.statistics = EngineStatistics()  # replaced by CONFIG RESETSTAT: keep no reference
@@ -390,6 +394,8 @@ class Engine:
         session.running = command
         if self.marks_replies:
             session.marks.next |= command.access
+        if self.keyspace.undo_log is not None:
+            keep_written_keys(session.db, command, argv)
         try:
             reply = command.handler(session, argv)
         except ReplyError as error:

@@ -188,6 +188,17 @@ class Propagation(KeyspaceObserver):
         if to != REPLICAS_ONLY | FILE_ONLY:
             unit.extend([(db if db == MESSAGE else db | to, argv) for db, argv in changes])
 
+    def clear_unit(self) -> list[tuple[int, list[bytes]]]:
+        """Remove and return the changes of the running transaction, so that they are not logged."""
+        changes = self._unit
+        assert changes is not None
+        if self._deletions:
+            changes += self._deletions
+            self._deletions = []
+        self._unit = []
+        self._dirty_seen = self._keyspace.dirty
+        return changes
+
     def call_after_unit(self, function: Callable[[], None]) -> None:
         """Call a function when the running transaction has ended, or now if there is none."""
         if self._unit is None:

@@ -2,8 +2,11 @@
 
 A proxy repeats a request that was refused for the moment, with LOADING or CLUSTERDOWN for example.
 But that condition may clear in the middle of its pipeline, and the requests behind the refused one
-would overtake it. So after such a refusal the connection is *stopped*: all requests with keys are
-refused, until the proxy acknowledges the refusal.
+would overtake it. So after such a refusal the connection is *stopped*: requests with keys, scripts
+and messages are refused, until the proxy acknowledges the refusal.
+
+A proxy's request may use any slots that the node serves. If it needs another one, it changes
+nothing and is refused with DISTRIBUTED (:mod:`.tentative`).
 
 Disconnecting a proxy would fail the requests of all its clients. So `client-output-buffer-limit`
 applies to each reply alone, which is replaced by an error, and the hub executes no further requests
@@ -22,7 +25,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from sentrio.node.engine.command import Command
+from sentrio.node.engine.command import MAY_REPLICATE, NO_MANDATORY_KEYS, Command
 from sentrio.node.engine.session import (
     CLASS_REPLICA,
     GATE_NO_KEYSPACE,
@@ -34,10 +37,10 @@ from sentrio.node.engine.session import (
 from sentrio.node.protocol import refusals, retries
 from sentrio.node.protocol.resp import Error, Reply
 
-# ASK is not among them: the requests that follow for the same key get it, too.
 RETRYABLE_ERRORS: Final = tuple(
-    wire[1:] for wire in (retries.MOVED, retries.TRY_AGAIN, *retries.OUTAGES)
+    wire[1:] for wire in (*retries.REDIRECTS, retries.TRY_AGAIN, *retries.OUTAGES)
 )
+DISTRIBUTED: Final = Error(b"TRYAGAIN The request needs a distributed transaction")
 STOPPED: Final = Error(b"TRYAGAIN An earlier request on this connection was refused")
 # Precedes the error of a script that has written, so that no text of its choice can make the proxy
 # repeat it. The proxy removes it.
@@ -101,7 +104,9 @@ def note_refusal(session: Session, error: Error) -> None:
 
 
 def check_stopped(command: Command, argv: list[bytes]) -> Reply:
-    """Return the error for a request on a stopped connection, or None if it has no keys."""
+    """Return the error for a request on a stopped connection, or None if it may run."""
+    if command.flags & (MAY_REPLICATE | NO_MANDATORY_KEYS):
+        return STOPPED
     try:
         return STOPPED if command.key_positions(argv) else None
     except ValueError:

@@ -96,6 +96,7 @@ class Keyspace:
         "expiring",
         "active_expiry",
         "is_pinned",
+        "hide_uncommitted",
         "trash",
         "module_memory",
         "lfu_log_factor",
@@ -142,6 +143,9 @@ class Keyspace:
         self.active_expiry = True  # expire keys in the background (DEBUG SET-ACTIVE-EXPIRE)
         # Returns whether a key must neither expire nor be evicted now. None: no key is pinned.
         self.is_pinned: Callable[[bytes], bool] | None = None
+        # Undoes what open transactions have changed in place. Code that looks at keys without
+        # having passed their locks, as a snapshot does, must call it first.
+        self.hide_uncommitted: Callable[[], object] = bool
         self.expire_command = b"DEL"  # what an expiration is logged as: DEL or UNLINK
         self.evict_command = b"DEL"  # the same for an eviction
 

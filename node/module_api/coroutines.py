@@ -79,6 +79,8 @@ class Coroutines(Component):
         return self.current
 
     def _step(self, execution: Execution) -> Reply:
+        if not execution.invocation.command.spec.keys:
+            self.engine.keyspace.hide_uncommitted()
         outer, self.current = self.current, execution
         try:
             return execution.step()

@@ -45,8 +45,30 @@ class Handler:
         if self._is_async:
             begin = partial(self._make_coroutine, ctx, argv)
             return binding.server._coroutines.execute(session, invocation, begin)
+        if session.is_proxy and not command.spec.keys and not session.in_exec:
+            return self._call_tentatively(ctx, invocation)
+        return self._call(ctx, invocation)
+
+    def _call_tentatively(self, ctx: Context, invocation: Invocation) -> Reply:
+        """Call a function that may use any key, for a router that can bring it those of others."""
+        session = invocation.session
+        engine = session.engine
+        engine.propagation.begin_unit()
+        engine.tentative.begin(session)
+        reply: Reply = None
+        try:
+            reply = self._call(ctx, invocation)
+        except Exception:
+            if not engine.tentative.has_failed:
+                raise
+        finally:
+            reply = engine.tentative.end(session, reply)
+            engine.propagation.end_unit()
+        return reply
+
+    def _call(self, ctx: Context, invocation: Invocation) -> Reply:
         values: list[object] = [ctx]
-        options = self._parser.parse(argv, values)
+        options = self._parser.parse(invocation.argv, values)
         function = self._function
         has_failed = True
         try:

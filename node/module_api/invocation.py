@@ -142,6 +142,8 @@ class Invocation:
             if denial is not None:
                 raise ReplyError(b"NOPERM " + denial.explain(session.user.name))
         refusal = engine.guards.ask(STAGE_ROUTE, STAGE_ROUTE, session, command, argv)
+        if engine.tentative.is_open and refusal is not None:
+            engine.tentative.has_failed = True
         if type(refusal) is Error:  # a redirect would make the client repeat the earlier writes
             raise ReplyError(refusals.MODULE_KEY_NOT_SERVED % (self.command.name, refusal.text))
 

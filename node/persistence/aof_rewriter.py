@@ -41,6 +41,7 @@ def write_commands(
     with the number of keys written, every PROGRESS_INTERVAL_KEYS keys and at the end. Exceptions
     from ``write`` propagate.
     """
+    keyspace.hide_uncommitted()
     writer = KeyWriter(keyspace.types, write)
     written = reported = 0
     if timestamp is not None:

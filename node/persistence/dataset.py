@@ -81,6 +81,7 @@ def write_dataset(
     included. ``on_progress`` is called with the number of keys written, every
     PROGRESS_INTERVAL_KEYS keys and at the end.
     """
+    keyspace.hide_uncommitted()
     recency = policy.endswith(("lru", "lrm"))
     frequency = policy.endswith("lfu")
     has_hidden_keys = keyspace.has_hidden_keys

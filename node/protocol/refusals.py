@@ -98,10 +98,10 @@ SHARD_DENIES_LOGIN: Final = (
 
 # Requests with keys in several slots.
 
-TRANSACTION_TOO_LARGE: Final = (
-    b"REFUSED The request has keys in several slots, and needs more than "
-    b"cluster-transaction-max-bytes (%d) for its commands and for copies of its values. Nothing "
-    b"was changed. Give the keys the same hash tag, or raise that limit."
+VALUE_TOO_LARGE_TO_MOVE: Final = (
+    b"REFUSED The command has to move or copy a value of more than cluster-transaction-max-bytes "
+    b"(%d) between shards. Nothing was changed. Give the keys the same hash tag, or raise that "
+    b"limit."
 )
 NOT_A_STEP: Final = b"REFUSED '%b' cannot be a step of a transaction"
 DECISION_LOST: Final = (
@@ -120,11 +120,6 @@ SCRIPT_TOO_SLOW: Final = (
 )
 SETTING_IN_SCRIPT: Final = (
     b"REFUSED A script with keys in several slots cannot call '%b'. Send it on its own."
-)
-SCRIPT_NEEDS_ALL_SHARDS: Final = (
-    b"REFUSED Script attempted to use the keys of all shards, but runs at one node. Call it "
-    b"without keys, so that the router runs it, or begin the pattern of KEYS or SCAN with the hash "
-    b"tag of its keys."
 )
 SCRIPT_KEY_LOCKED: Final = (
     b"REFUSED Script attempted to access an undeclared key in another slot, which a transaction "

@@ -110,13 +110,13 @@ class Functions(Component):
             return command.flags
         return command.flags & ~MAY_REPLICATE | (0 if flags & NO_WRITES else WRITE)
 
-    def find_source(self, function: bytes) -> bytes:
-        """Return the text of the library that has this function. Raises ReplyError."""
+    def find_source(self, function: bytes) -> tuple[Script, bytes]:
+        """Return a function and the text of its library. Raises ReplyError."""
         self._synchronize()
         script = self.functions.get(function.lower())
         for library in self.libraries.values():
             if script is not None and library.functions.get(script.name) is script:
-                return library.text
+                return script, library.text
         raise ReplyError(NO_FUNCTION)
 
     # Compiling.

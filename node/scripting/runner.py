@@ -22,7 +22,7 @@ from sentrio.node.engine.command import (
 from sentrio.node.engine.command_log import FILE_ONLY, REPLICAS_ONLY
 from sentrio.node.engine.guards import STAGE_DISK, STAGE_REPLICA, STAGE_ROUTE
 from sentrio.node.engine.meter import MAX_HEADER_BYTES, OVERSIZED, estimate_size
-from sentrio.node.engine.proxies import EXECUTED, adapt_cluster_error, serves_router
+from sentrio.node.engine.proxies import DISTRIBUTED, EXECUTED, adapt_cluster_error, serves_router
 from sentrio.node.engine.session import GATE_READS, GATE_RESTRICTED, GATE_SUBSCRIBED, Session
 from sentrio.node.lua.conversion import (
     Failure,
@@ -41,9 +41,10 @@ from sentrio.node.scripting.flags import (
     NO_CLUSTER,
     NO_WRITES,
 )
-from sentrio.node.scripting.shard_view import ALL_KEYS_COMMANDS, needs_other_shards
+from sentrio.node.scripting.shard_view import needs_other_shards
 
 if TYPE_CHECKING:
+    from sentrio.node.engine.cluster_view import ClusterView
     from sentrio.node.engine.engine import Engine
     from sentrio.node.lua.interpreter import Interpreter
 
@@ -229,24 +230,29 @@ class Runner:
         opens_unit = not engine.propagation.in_unit
         if opens_unit:
             engine.propagation.begin_unit()
+            engine.tentative.begin(caller)
         if keys:
             run.first_key = keys[0]
+        result: Reply = None
         try:
             result = machine.run(script.number, keys, arguments, script.is_function)
         finally:
             self.run = None
             client.caller = None
+            if engine.tentative.has_failed:
+                result = DISTRIBUTED
             if opens_unit:
+                engine.tentative.end(caller, None)
                 engine.propagation.end_unit()
         if machine.used > self.memory_limit // 2:
             script.interpreter.collect()
         # The script's duration includes that of its commands.
         engine.ended_ns = began
-        reply: Reply = result
+        reply = result
         if type(result) is tuple:
             reply = self._fail(caller, explain_failure(script, result), result[1])
         if type(reply) is Error and caller.is_proxy and not caller.in_exec:
-            if run.written or reply.text.startswith(EXECUTED):
+            if reply is not DISTRIBUTED and (run.written or reply.text.startswith(EXECUTED)):
                 return Error(EXECUTED + reply.text)
         return reply
 
@@ -299,8 +305,8 @@ class Runner:
         flags = script.flags
         if flags is None:
             return None
-        if flags & NO_CLUSTER and self.engine.cluster is not None:
-            return adapt_cluster_error(caller, NOT_ON_CLUSTER)
+        if flags & NO_CLUSTER and self.engine.cluster is not None and not serves_router(caller):
+            return NOT_ON_CLUSTER
         if read_only and not flags & NO_WRITES:
             return b"ERR Can not execute a script with write flag using *_ro command."
         return None
@@ -358,7 +364,7 @@ class Runner:
         if engine.guards.is_active:
             problem = self._check_command(run, command, argv)
             if problem is not None:
-                return self._reject(command, problem)
+                return make_error(problem) if run.stop else self._reject(command, problem)
         if flags & WRITE:
             run.written = True
         if run.targets == TO_ALL:
@@ -420,25 +426,36 @@ class Runner:
         cluster = engine.cluster
         if cluster is None:
             return None
-        if command.name in ALL_KEYS_COMMANDS and serves_router(run.caller):
-            if needs_other_shards(cluster, command.name, argv):
-                return refusals.SCRIPT_NEEDS_ALL_SHARDS
+        return self._check_keys(run, cluster, command, argv)
+
+    def _check_keys(
+        self, run: ScriptRun, cluster: ClusterView, command: Command, argv: list[bytes]
+    ) -> bytes | None:
+        """Return why this node of a cluster cannot serve a command's keys, or None."""
+        engine = self.engine
+        client = self.client
         client.asking = run.asking
         refusal = engine.guards.ask(STAGE_ROUTE, STAGE_ROUTE, client, command, argv)
+        if engine.tentative.is_open:
+            if refusal is None and not needs_other_shards(cluster, command.name, argv):
+                return None
+            engine.tentative.has_failed = True
+            self.end(DISTRIBUTED.text)
+            return DISTRIBUTED.text
         if refusal is not None:
             text = _text(refusal)
             for beginning, replacement in REROUTED:
                 if text.startswith(beginning):
                     return adapt_cluster_error(run.caller, replacement)
-            remedy = _suggest_hash_tag(argv) if serves_router(run.caller) else b""
-            return adapt_cluster_error(run.caller, NOT_LOCAL + remedy)
-        if run.script.flags is not None and not run.script.flags & ALLOW_CROSS_SLOT:
+            return adapt_cluster_error(run.caller, NOT_LOCAL)
+        flags = run.script.flags
+        if flags is not None and not flags & ALLOW_CROSS_SLOT and not run.caller.is_proxy:
             for position in command.key_positions(argv):
                 key, first_key = argv[position], run.first_key
                 if first_key is None:
                     run.first_key = key
                 elif key != first_key and cluster.find_slot(key) != cluster.find_slot(first_key):
-                    return adapt_cluster_error(run.caller, CROSS_SLOT)
+                    return CROSS_SLOT
         return None
 
     def _exceeds_growth_limit(self, run: ScriptRun, command: Command, argv: list[bytes]) -> bool:
@@ -481,7 +498,7 @@ class Runner:
         return None
 
     def end(self, text: bytes) -> None:
-        """End the suspended script with an error."""
+        """End the running or suspended script with an error."""
         run = self.run
         assert run is not None
         run.stop = text
@@ -500,16 +517,6 @@ def describe_busy(script: Script) -> Error:
     kind = b"FUNCTION" if script.is_function else b"SCRIPT"
     return Error(
         b"BUSY Redis is busy running a script. You can only call %b KILL or SHUTDOWN NOSAVE." % kind
-    )
-
-
-def _suggest_hash_tag(argv: list[bytes]) -> bytes:
-    """Return the remedy for a router's client, whose script has called this for a foreign key."""
-    key = argv[min(1, len(argv) - 1)][:64]
-    prefix = key.partition(b":")[0].strip(b"{}")
-    return (
-        b". Declare the key '%b', or give all keys of the script one hash tag, such as the prefix "
-        b"'{%b}'." % (key, prefix)
     )
 
 

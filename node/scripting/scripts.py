@@ -211,15 +211,14 @@ class Scripts(Component):
         self.texts = {}
         self._evaluated = {}
 
-    def find_source(self, word: bytes, is_digest: bool) -> bytes:
-        """Return the text that EVAL or EVALSHA names with this word. Raises ReplyError."""
+    def find_source(self, word: bytes, is_digest: bool) -> tuple[Script, bytes]:
+        """Return the script that EVAL or EVALSHA names, and its text. Raises ReplyError."""
         if not is_digest:
-            self.find(word)
-            return word
-        text = self.texts.get(word.lower())
-        if text is None:
+            return self.find(word), word
+        digest = word.lower()
+        if digest not in self.scripts:
             raise ReplyError(NO_SCRIPT)
-        return text
+        return self.scripts[digest], self.texts[digest]
 
     def _compile(self, text: bytes, digest: bytes) -> Script:
         flags, body = parse_script_shebang(text)

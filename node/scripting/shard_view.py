@@ -9,8 +9,6 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.protocol.slots import SLOTS
-
 if TYPE_CHECKING:
     from sentrio.node.engine.cluster_view import ClusterView
 
@@ -22,13 +20,13 @@ _TAGGED_PREFIX: Final = re.compile(rb"[^*?\[\\{]*+\{[^*?\[\\}]++\}")
 
 
 def needs_other_shards(cluster: ClusterView, name: bytes, argv: list[bytes]) -> bool:
-    """Return whether a command of ALL_KEYS_COMMANDS may concern keys of another shard."""
+    """Return whether a command lists or deletes keys that may be another shard's, or locked."""
+    if name not in ALL_KEYS_COMMANDS:
+        return False
     pattern = argv[1] if name == b"keys" else b""
     if name == b"scan":
         for at in range(2, len(argv) - 1, 2):
             if argv[at].lower() == b"match":
                 pattern = argv[at + 1]
     prefix = _TAGGED_PREFIX.match(pattern)
-    if prefix is not None:
-        return cluster.is_foreign(prefix[0])
-    return cluster.list_shard_slots() != [(0, SLOTS - 1)]
+    return prefix is None or cluster.is_foreign(prefix[0])

@@ -136,6 +136,7 @@ class PubSub(Component):
         # Called with a shard channel, a message and how many clients get it.
         self.on_shard_message: list[Callable[[bytes, bytes, int], None]] = []
         self._events: EventPublisher | None = None  # set while keyspace events are enabled
+        self.engine.tentative.count_subscribers = self.count_subscribers
         self._config.on_change("notify-keyspace-events", self._configure)
         self._configure()
 
@@ -204,6 +205,23 @@ class PubSub(Component):
         for notify in self.on_shard_message:
             notify(channel, message, len(subscribers))
         return len(subscribers)
+
+    def _hold_back(self, ctx: Session, argv: list[bytes]) -> int:
+        """Leave a message to the commit of the changes that precede it. Return the reply."""
+        assert ctx.running is not None
+        self.engine.tentative.messages.append((ctx.running, argv))
+        return self.count_subscribers(argv)
+
+    def count_subscribers(self, argv: list[bytes]) -> int:
+        """Return the reply to PUBLISH or SPUBLISH, without sending the message."""
+        channel = argv[1]
+        if argv[0].lower() == b"spublish":
+            return len(self.shard_channels.get(channel, ()))
+        count = len(self.channels.get(channel, ()))
+        for pattern in self.patterns.values():
+            if pattern.matches(channel):
+                count += len(pattern.subscribers)
+        return count
 
     def _propagate(self, ctx: Session, argv: list[bytes]) -> None:
         """Pass a PUBLISH or SPUBLISH on to the replicas, or to the other nodes of a cluster."""
@@ -419,6 +437,8 @@ class PubSub(Component):
     )
     def publish_command(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return how many times the message was sent on this server."""
+        if self.engine.keyspace.undo_log is not None:
+            return self._hold_back(ctx, argv)
         self._propagate(ctx, argv)
         return self.publish(argv[1], argv[2])
 
@@ -436,6 +456,8 @@ class PubSub(Component):
     )
     def spublish_command(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return how many clients of this server the message was sent to."""
+        if self.engine.keyspace.undo_log is not None:
+            return self._hold_back(ctx, argv)
         self._propagate(ctx, argv)
         return self.publish_shard(argv[1], argv[2])
 

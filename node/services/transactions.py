@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.acl.user import CHANNEL, COMMAND, KEY
-from sentrio.node.engine.command import SKIP_MONITOR, Group, key
+from sentrio.node.engine.command import MODULE, SKIP_MONITOR, Group, key
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.meter import OVERSIZED, reply_size
 from sentrio.node.engine.session import GATE_MULTI, GATE_NO_TOUCH, GATE_RESTRICTED, Session
@@ -136,13 +136,14 @@ class Transactions(Component):
         if transaction.flags & SKIP_MONITOR:  # it has scripts, which may take long
             ctx.asking = transaction.is_asking
             return self.engine.suspension.run(ctx, argv, lambda: self._run_scripts(ctx, queue))
-        return self._run(ctx, queue)
+        return self._run(ctx, queue, transaction.flags & MODULE != 0)
 
-    def _run(self, ctx: Session, queue: list[QueuedCommand]) -> Reply:
+    def _run(self, ctx: Session, queue: list[QueuedCommand], has_any_keys: bool) -> Reply:
         """Execute queued commands as a unit, and return the list of their replies.
 
         Once the replies exceed the client's limit, the remaining commands still run, but their
-        replies are discarded and the result is OVERSIZED.
+        replies are discarded and the result is OVERSIZED. ``has_any_keys``: some commands may use
+        keys that they do not name.
         """
         engine = self.engine
         keyspace = engine.keyspace
@@ -155,6 +156,8 @@ class Transactions(Component):
         size = 0
         ctx.in_exec = True
         engine.propagation.begin_unit()
+        if has_any_keys:
+            engine.tentative.begin(ctx)
         try:
             for queued in queue:
                 if no_touch:
@@ -177,10 +180,11 @@ class Transactions(Component):
                 replies.append(reply)
         finally:
             ctx.in_exec = False
+            result = engine.tentative.end(ctx, OVERSIZED if 0 < limit <= size else replies)
             engine.propagation.end_unit()
         # The duration of EXEC includes that of its commands.
         engine.ended_ns = began
-        return OVERSIZED if 0 < limit <= size else replies
+        return result
 
     def _check(self, ctx: Session, queued: QueuedCommand) -> Error | None:
         """Return an error if the user has lost permission since the command was queued."""
@@ -195,9 +199,9 @@ class Transactions(Component):
 
     def _run_scripts(self, ctx: Session, queue: list[QueuedCommand]) -> Reply:
         """Like :meth:`_run`, for a transaction with scripts, which may be suspended."""
-        replies = self._run(ctx, queue)
+        replies = self._run(ctx, queue, True)
         ctx.asking = False
         # After a suspension, the reply bypasses the engine's check for large replies.
-        if ctx.blocked is not None and replies is not OVERSIZED:
+        if ctx.blocked is not None and type(replies) is list:
             self.engine.meter.report_transaction(ctx, queue, replies)
         return replies

@@ -54,6 +54,10 @@ class SlotLocks:
                 return found
         return b""
 
+    def has_holders(self) -> bool:
+        """Return whether any transaction holds a lock."""
+        return len(self._holders) > 0
+
     def is_any_held(self, slots: int) -> bool:
         """Return whether a transaction holds a lock on any of these slots, as bits."""
         return any(slot == WHOLE_SHARD or slots >> slot & 1 for slot in self._holders)

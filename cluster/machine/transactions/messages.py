@@ -7,8 +7,8 @@ A request locks slots, executes steps, and may end the transaction, in that orde
 Lists of slots are numbers with spaces between them. A step is its kind, the number of its words,
 and these. ``TRANSACTION_RO`` is the same for requests that log nothing.
 
-The reply is an array: a status, the participant's fencing token, and the replies of the steps in
-the client's protocol. After COMMIT, those of all deferred steps follow.
+The reply is an array: a status, the participant's fencing token, the part's time, and the replies
+of the steps in the client's protocol. After COMMIT, those of all deferred steps follow.
 """
 
 from __future__ import annotations
@@ -31,20 +31,29 @@ PREPARE: Final = b"PREPARE"  # log the changes. Its slot is one of the deciding 
 COMMIT: Final = b"COMMIT"  # at that shard, its slots are that one and one of each prepared shard
 
 # Steps that have no reply.
+TIME: Final = b"AT"  # the transaction's time in Unix milliseconds. Without it, the node's is used
 CONTEXT: Final = b"AS"  # database and protocol of the next steps; user and password, if checked
+# The same for a script that may go on although memory is full, because it has already written.
+SCRIPT_CONTEXT: Final = b"AS_SCRIPT"
 SLOT_COUNT: Final = b"SLOTS"  # how many slots the coordinator thinks the shard has
-GIVE: Final = b"GIVE"  # another shard's key for the next APPLY, and the chunks of its FETCH
-USE: Final = b"USE"  # keys of this shard that the next APPLY reads without naming them
+GIVE: Final = b"GIVE"  # another shard's key for the next command, and the chunks of its FETCH
+USE: Final = b"USE"  # keys of this shard that the next command uses without naming them
 # Steps with a reply.
-CHECK: Final = b"CHECK"  # a command's rights. Replies as it does without data, or with its script
+# Checks a command's rights, and replies as the command does without data. For a script, it replies
+# with the source and the memory limit of Lua.
+CHECK: Final = b"CHECK"
 READ: Final = b"READ"  # a command that changes nothing
-WRITE: Final = b"WRITE"  # a command for one slot, executed on copies of its keys
-FETCH: Final = b"FETCH"  # a key's deadline and value, or null
-APPLY: Final = b"APPLY"  # a command for several slots. Only its changes to this shard's keys count
-# Like APPLY. It replies with the command's encoded reply and, for each given key that has changed,
-# an array of the key, what FETCH would return or an empty string, and its events.
+WRITE: Final = b"WRITE"  # a command for one slot, executed now and undone if need be
+# A key's deadline and value, or null. After the key may come a number of bytes: a larger value
+# stays where it is, and the reply is its size.
+FETCH: Final = b"FETCH"
+APPLY: Final = b"APPLY"  # a command for several slots that changes nothing
+# Any command for several slots. Its changes of this shard's keys are kept. The reply has the
+# command's encoded reply and, for each given key that has changed, an array of the key, its
+# database, what FETCH would return or an empty string, and its events. If a module's command has
+# used keys that were not provided, the reply has null and these keys instead.
 EXPORT: Final = b"EXPORT"
-ADOPT: Final = b"ADOPT"  # a key and its events from an EXPORT. A GIVE before it has the value
+ADOPT: Final = b"ADOPT"  # a key, its database and its events from an EXPORT, after a GIVE
 DEFER: Final = b"DEFER"  # a command that is executed at the commit
 # Wraps the kind and the words of a step that changes nothing. If that is slow, a child executes it,
 # and the reply is a ticket, or the error that all children are busy (`node/engine/proxies.py`).
@@ -62,7 +71,7 @@ REFUSED: Final = b"+REFUSED\r\n"  # a step may not run. Its error follows the ea
 
 # Answers to CLUSTER TRANSACTION_STATUS, by which participants ask each other.
 IS_PREPARED: Final = "prepared"
-IS_COMMITTED: Final = "committed"
+IS_COMMITTED: Final = "committed"  # followed by a space and the transaction's time
 IS_ABSENT: Final = "absent"  # it has ended, or will never commit here
 IS_ELSEWHERE: Final = "elsewhere"  # the node cannot answer for that slot
 
@@ -71,6 +80,7 @@ GRANTED: Final = b">2\r\n+granted\r\n+"  # the push message, followed by the ID 
 # Positions in a request's arguments.
 ENDING_INDEX: Final = 6
 FIRST_STEP: Final = 8
+FIRST_REPLY: Final = 3  # the position of the first step's reply in a response
 
 
 class StepRefused(Exception):
@@ -82,9 +92,9 @@ class StepRefused(Exception):
 
 
 class TransactionRequest:
-    """A parsed request. ``steps`` has the kind and the words of each step."""
+    """A parsed request. ``steps`` has the kind and the words of each step but TIME."""
 
-    __slots__ = ("txid", "mode", "locks", "ending", "slots", "steps")
+    __slots__ = ("txid", "mode", "locks", "ending", "slots", "time", "steps")
 
     def __init__(self, argv: list[bytes]) -> None:
         """Parse the arguments of CLUSTER TRANSACTION. Raises ValueError."""
@@ -93,6 +103,7 @@ class TransactionRequest:
         self.locks = parse_locks(argv[4], argv[5])
         self.ending = argv[ENDING_INDEX]
         self.slots = parse_numbers(argv[7])
+        self.time = 0
         self.steps: list[tuple[bytes, list[bytes]]] = []
         if not self.txid.isalnum() or self.mode not in (TRY, WAIT, MORE):
             raise ValueError("the ID or the mode is invalid")
@@ -105,7 +116,12 @@ class TransactionRequest:
             end = at + 2 + (int(argv[at + 1]) if at + 1 < len(argv) else 0)
             if not at + 2 < end <= len(argv):
                 raise ValueError("a step is incomplete")
-            self.steps.append((argv[at], argv[at + 2 : end]))
+            if at == FIRST_STEP and argv[at] == TIME:
+                self.time = int(argv[at + 2])
+                if not 0 < self.time < 1 << 62:
+                    raise ValueError("the time is invalid")
+            else:
+                self.steps.append((argv[at], argv[at + 2 : end]))
             at = end
 
     @property
@@ -130,16 +146,17 @@ def add_step(request: list[bytes], kind: bytes, words: list[bytes]) -> None:
     request.extend(words)
 
 
-def encode_response(status: bytes, token: int, replies: list[bytes]) -> bytes:
+def encode_response(status: bytes, token: int, time: int, replies: list[bytes]) -> bytes:
     """Return a participant's reply. ``replies`` are encoded."""
-    return b"*%d\r\n%b:%d\r\n%b" % (len(replies) + 2, status, token, b"".join(replies))
+    count = len(replies) + FIRST_REPLY
+    return b"*%d\r\n%b:%d\r\n:%d\r\n%b" % (count, status, token, time, b"".join(replies))
 
 
 def split_response(wire: bytes) -> list[bytes]:
     r"""Return the encoded elements of a participant's reply.
 
-    >>> split_response(encode_response(DONE, 7, [b"_\r\n"]))
-    [b'+DONE\r\n', b':7\r\n', b'_\r\n']
+    >>> split_response(encode_response(DONE, 7, 1000, [b"_\r\n"]))
+    [b'+DONE\r\n', b':7\r\n', b':1000\r\n', b'_\r\n']
     """
     return ReplySplitter().feed(wire[wire.find(b"\n") + 1 :])
 

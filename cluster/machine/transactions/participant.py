@@ -19,6 +19,8 @@ Invariants:
   decider's slot is at a prepared shard, the decider has therefore lost its part without committing.
 - A part that has committed by itself frees its slots, and one may move to another prepared shard.
   So the coordinator's COMMIT names a slot that the part must have held.
+- All parts execute their commands at one time. The coordinator chooses it, and the decision records
+  it. A slot in which a key has expired since then cannot be locked any more.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from sentrio.cluster.machine.transactions.locks import Locks, SlotLocks
+from sentrio.cluster.machine.transactions.locks import WHOLE_SHARD, Locks, SlotLocks
 from sentrio.cluster.machine.transactions.messages import (
     COMMIT,
     DONE,
@@ -53,7 +55,7 @@ from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES, encode_request, ta
 
 # How long a coordinator may be silent, or leave a prepared part or a decision unresolved.
 COORDINATOR_TIMEOUT_MS: Final = 1_000
-MAX_OPEN_MS: Final = 10_000  # coordinators give up earlier, so this only guards against their bugs
+MAX_OPEN_MS: Final = 10_000  # without a request for the part. This only guards against bugs
 RETENTION_MS: Final = 120_000  # of replies that the coordinator has not fetched
 MAX_RETAINED_BYTES: Final = 64 * 1024 * 1024  # of such replies, and of decisions
 OUTCOME_BYTES: Final = 256  # the memory of an outcome, besides its replies
@@ -61,7 +63,8 @@ OUTCOME_BYTES: Final = 256  # the memory of an outcome, besides its replies
 # The first words of the records in a log entry.
 PREPARE_RECORD: Final = b"prepare"
 END_RECORD: Final = b"end"
-OUTCOME_RECORD: Final = b"outcome"
+OUTCOME_RECORD: Final = b"committed"
+UNTIMED_OUTCOME_RECORD: Final = b"outcome"  # in the logs of earlier versions
 FORGET_RECORD: Final = b"forget"
 
 
@@ -70,9 +73,10 @@ class TransactionPart:
 
     link      the coordinator's connection, or 0 if it is gone
     since     when the part got its locks, or was prepared
-    time      what its commands take for the time, in Unix milliseconds; 0 before the first
+    heard     when its last request arrived
+    time      what its commands take for the time, in Unix milliseconds
     changes   what the commit executes. Only the driver knows their form
-    size      bytes of the changes, and of the copies of keys that the driver keeps for the part
+    size      bytes of the changes, in memory
     decider   a slot of the deciding shard, once the part is prepared; otherwise -1
     """
 
@@ -80,6 +84,7 @@ class TransactionPart:
         "txid",
         "link",
         "since",
+        "heard",
         "is_started",
         "is_released",
         "time",
@@ -92,6 +97,7 @@ class TransactionPart:
         self.txid = txid
         self.link = link
         self.since = since
+        self.heard = since
         self.is_started = False  # a request has got past its locks
         self.is_released = False  # its RELEASE has arrived, but may have been refused
         self.time = 0
@@ -105,15 +111,18 @@ class CommitOutcome:
 
     At the decider, ``slots`` has its own slot, and one of each shard that may still be prepared. A
     part that has committed without its coordinator leaves its ``replies`` instead, and the slots
-    that it has ``held``.
+    that it has ``held``. ``time`` is the transaction's, in Unix milliseconds.
     """
 
-    __slots__ = ("slots", "held", "replies", "since", "is_obsolete")
+    __slots__ = ("slots", "held", "replies", "time", "since", "is_obsolete")
 
-    def __init__(self, slots: list[int], held: list[int], replies: list[bytes], since: int) -> None:
+    def __init__(
+        self, slots: list[int], held: list[int], replies: list[bytes], time: int, since: int
+    ) -> None:
         self.slots = slots
         self.held = held
         self.replies = replies
+        self.time = time
         self.since = since
         # It will be forgotten as soon as that can be logged. A snapshot may have a decision of
         # which only the decider's own slot is left.
@@ -129,6 +138,12 @@ class ParticipantDriver(Protocol):
 
     def may_lock(self, locks: Locks) -> bool:
         """Return whether the node serves these slots, and is not about to give them away."""
+
+    def read_clock(self) -> int:
+        """Return the time by which keys expire, in Unix milliseconds."""
+
+    def has_expired_keys(self, locks: Locks, time: int) -> bool:
+        """Return whether a key in these slots may have been deleted by expiry after ``time``."""
 
     def may_log(self) -> bool:
         """Return whether the node may change its data now, without a request."""
@@ -150,7 +165,7 @@ class ParticipantDriver(Protocol):
         """
 
     def discard(self, part: TransactionPart) -> None:
-        """Free what was kept for a part that has ended."""
+        """Undo what a part has done in place. Its changes remain, and it may still commit."""
 
     def append(self, entry: bytes) -> None:
         """Log an entry."""
@@ -211,6 +226,8 @@ class Participant:
         if not self.is_active:
             return UNAVAILABLE
         part = self.parts.get(request.txid)
+        if request.time and request.locks and self._is_too_late(request, part):
+            return LOCKED
         if request.mode != MORE:
             status = self._open(request, part, link, now)
             if status != DONE:
@@ -229,6 +246,8 @@ class Participant:
             if not self.locks.acquire(part.txid, request.locks):
                 return LOCKED
         part.is_started = True
+        part.heard = now
+        part.time = request.time or self._driver.read_clock()
         try:
             if request.steps and not self._driver.execute(part, request.steps, replies):
                 return UNAVAILABLE
@@ -242,6 +261,15 @@ class Participant:
         elif request.ending == COMMIT:
             replies += self._commit(part, request.slots, False, now)
         return DONE
+
+    def _is_too_late(self, request: TransactionRequest, part: TransactionPart | None) -> bool:
+        """Return whether new locks would not show the data as of the transaction's time."""
+        if part is None:
+            if request.mode == MORE:
+                return False
+        elif part.decider >= 0 or WHOLE_SHARD in self.locks.held.get(part.txid, ()):
+            return False
+        return self._driver.has_expired_keys(request.locks, request.time)
 
     def _open(
         self, request: TransactionRequest, part: TransactionPart | None, link: int, now: int
@@ -278,6 +306,7 @@ class Participant:
         if any(slot not in self.locks.held[part.txid] for slot in request.locks):
             return LOST
         if request.ending == COMMIT and not request.slots:  # with slots, it is for the decider
+            part.time = request.time or part.time
             replies += self._commit(part, [], False, part.since)
         elif request.ending == RELEASE:
             self._abort(part)
@@ -289,7 +318,7 @@ class Participant:
         """Return the waiting parts that have got their locks. Their coordinators must be told."""
         parts = [self.parts[txid] for txid in self.locks.grant()]
         for part in parts:
-            part.since = now
+            part.since = part.heard = now
         return parts
 
     def forget(self, txid: bytes) -> None:
@@ -314,6 +343,7 @@ class Participant:
     # The ends of a part.
 
     def _prepare(self, part: TransactionPart, decider: int, now: int) -> None:
+        self._driver.discard(part)
         part.decider = decider
         part.since = now
         shared, exclusive = format_locks(self.locks.held[part.txid])
@@ -333,7 +363,8 @@ class Participant:
             if self.prepared.pop(part.txid, None) is not None:
                 entry = encode_request([END_RECORD, part.txid])
             if slots or keeps_replies:
-                outcome = CommitOutcome(slots, held, replies if keeps_replies else [], now)
+                kept = replies if keeps_replies else []
+                outcome = CommitOutcome(slots, held, kept, part.time, now)
                 self._keep(part.txid, outcome)
                 entry += _encode_outcome(part.txid, outcome)
             return entry
@@ -377,7 +408,7 @@ class Participant:
                     questions.append((part.decider, part.txid))
             elif (
                 part.is_released
-                or now - part.since >= MAX_OPEN_MS
+                or now - part.heard >= MAX_OPEN_MS
                 or self._driver.is_silent(part.link)
             ):
                 self._abort(part)
@@ -406,15 +437,16 @@ class Participant:
         if txid in self.prepared:
             return IS_PREPARED
         if txid in self.outcomes:
-            return IS_COMMITTED
+            return f"{IS_COMMITTED} {self.outcomes[txid].time}"
         part = self.parts.get(txid)
         if part is not None:
             self._abort(part)
         self.token += 1
         return IS_ABSENT
 
-    def learn(self, slot: int, txid: bytes, state: str, now: int) -> None:
+    def learn(self, slot: int, txid: bytes, answer: str, now: int) -> None:
         """Process what the owner of a slot has answered about a transaction."""
+        state, _, time = answer.partition(" ")
         if state not in (IS_COMMITTED, IS_ABSENT, IS_PREPARED):
             return
         outcome = self.outcomes.get(txid)
@@ -425,6 +457,7 @@ class Participant:
         if part is not None and part.decider == slot and self._driver.may_log():
             self.resolved += 1
             if state == IS_COMMITTED:
+                part.time = int(time or 0) or part.time
                 self._commit(part, [], True, now)
             else:
                 self._abort(part)
@@ -455,14 +488,16 @@ class Participant:
         records: list[list[bytes]] = []
         take_requests(entry, MAX_LOGGED_BULK_BYTES, records)
         for record in records:
+            if record[0] == UNTIMED_OUTCOME_RECORD:
+                record[:2] = [OUTCOME_RECORD, *record[1:2], b"0"]
             kind = record[0]
             if kind == PREPARE_RECORD and len(record) == 7 and (record[2] + record[3]).isdigit():
                 self.prepared[record[1]] = record
             elif kind == END_RECORD and len(record) == 2:
                 self.prepared.pop(record[1], None)
-            elif kind == OUTCOME_RECORD and len(record) >= 4:
-                slots, held = parse_numbers(record[2]), parse_numbers(record[3])
-                self._keep(record[1], CommitOutcome(slots, held, record[4:], now))
+            elif kind == OUTCOME_RECORD and len(record) >= 5:
+                slots, held = parse_numbers(record[3]), parse_numbers(record[4])
+                self._keep(record[1], CommitOutcome(slots, held, record[5:], int(record[2]), now))
             elif kind == FORGET_RECORD:
                 for txid in record[1:]:
                     self._drop(txid)
@@ -472,4 +507,5 @@ class Participant:
 
 def _encode_outcome(txid: bytes, outcome: CommitOutcome) -> bytes:
     slots, held = format_numbers(outcome.slots), format_numbers(outcome.held)
-    return encode_request([OUTCOME_RECORD, txid, slots, held, *outcome.replies])
+    time = b"%d" % outcome.time
+    return encode_request([OUTCOME_RECORD, txid, time, slots, held, *outcome.replies])

@@ -44,8 +44,7 @@ class GrantGuard:
         """Postpone or refuse a request for keys of the slots."""
         slots = 0
         for each, words in list_requests(session, command, argv):
-            slot = self._redirector.find_slot(each, words)
-            if slot >= 0:
+            for slot in self._redirector.list_slots(each, words):
                 slots |= 1 << slot
         if not slots & self.granted:
             return None

@@ -30,6 +30,7 @@ class SlotLog:
         "_engine",
         "_redirector",
         "_slots",
+        "_bitmap",
         "_wake",
         "_unparsed",
         "_db",
@@ -42,7 +43,8 @@ class SlotLog:
         self.flushed = False  # all data were deleted, by FLUSHALL or FLUSHDB
         self._engine = engine
         self._redirector = redirector
-        self._slots = slot_bitmap(slots)
+        self._slots = slots
+        self._bitmap = slot_bitmap(slots)
         self._wake = wake
         self._unparsed: list[bytes] = []  # what the log has passed on since the last take()
         self._db = b""  # the database that the log has selected
@@ -51,10 +53,13 @@ class SlotLog:
     def begin(self) -> None:
         """Collect all further changes."""
         self._engine.command_log.attach(self.append)
+        self._redirector.exports.append(self._slots)
 
     def end(self) -> None:
         """Collect no more changes."""
         self._engine.command_log.detach(self.append)
+        if self._slots in self._redirector.exports:
+            self._redirector.exports.remove(self._slots)
 
     def append(self, wire: bytes) -> None:
         """Take requests from the command log."""
@@ -86,4 +91,4 @@ class SlotLog:
         return b"".join(parts)
 
     def _has(self, slot: int) -> bool:
-        return slot >= 0 and self._slots[slot >> 3] >> (slot & 7) & 1 != 0
+        return slot >= 0 and self._bitmap[slot >> 3] >> (slot & 7) & 1 != 0

@@ -33,6 +33,7 @@ class SlotSnapshot(ChildStream):
     def work(self) -> None:
         """Write all keys. Runs in the child, and raises OSError."""
         self.begin_writing()
+        self._server.engine.keyspace.hide_uncommitted()
         writer = KeyWriter(self._server.engine.keyspace.types, self.write)
         progress = SaveProgress(self._server, self._child)
         written = 0

@@ -21,13 +21,16 @@ from sentrio.cluster.machine.transactions.participant import (
     TransactionPart,
 )
 from sentrio.cluster.mode.migration.dialer import MigrationDialer, Rejected
+from sentrio.cluster.mode.transactions.expirations import Expirations
 from sentrio.cluster.mode.transactions.guard import LockGuard
 from sentrio.cluster.mode.transactions.workspace import LOG_NAME, Workspace
 from sentrio.node.composition import DATA_GROUPS, NodeComponents
+from sentrio.node.engine.command import DENYOOM
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_ROUTE
 from sentrio.node.engine.information import Fields, Section
-from sentrio.node.protocol.resp import encode_request
+from sentrio.node.protocol.resp import Reply, ReplyError, encode_request
+from sentrio.node.scripting.runner import OOM
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.replication.sync.availability import SyncState
 from sentrio.node.server.barriers import BARRIER_SLOT_LOCKS
@@ -54,7 +57,8 @@ class ShardTransactions(Component):
         self._server = server
         self._cluster = cluster
         self._node = node
-        self._workspace = Workspace(engine, DATA_GROUPS, self._find_source)
+        self._workspace = Workspace(engine, DATA_GROUPS, self._check_script)
+        self._expirations = Expirations(engine.keyspace)
         self._guard = LockGuard(engine, cluster.redirector, self.participant)
         self._is_guarding = False
         self._is_loaded = False
@@ -64,14 +68,22 @@ class ShardTransactions(Component):
         self._last_warning = ""
         engine.keyspace.logged_states[LOG_NAME] = self
         node.loading.expired_key_checks.append(self._needs_expired_keys)
-        cluster.on_slots_moved.append(lambda _: self.participant.note_new_slots())
+        engine.keyspace.hide_uncommitted = self._workspace.in_place.undo_all
+        cluster.redirector.has_locks = self.participant.locks.has_holders
+        cluster.on_slots_moved.append(self._note_new_slots)
         node.replication.role.on_change.append(self._follow_role)
         server.loaded_hooks.append(self._begin)
-        server.config.on_change(("cluster-transaction-max-bytes",), self._configure)
+        server.config.on_change(("cluster-transaction-max-bytes", "maxmemory"), self._configure)
         self._configure()
 
     def _configure(self) -> None:
-        self._workspace.max_bytes = self.engine.config.integer("cluster-transaction-max-bytes")
+        config = self.engine.config
+        self._workspace.gathered.max_bytes = config.integer("cluster-transaction-max-bytes")
+        self._workspace.max_script_bytes = self._node.scripts.runner.growth_limit
+
+    def _note_new_slots(self, slots: int) -> None:
+        self.participant.note_new_slots()
+        self._expirations.restart()
 
     def _now(self) -> int:
         return self.engine.ended_ns // 1_000_000
@@ -85,6 +97,7 @@ class ShardTransactions(Component):
         is_master = self._is_loaded and not self._node.replication.role.is_replica
         if is_master and not participant.is_active:
             participant.begin(self._now())
+            self._expirations.restart()
             if participant.parts or participant.outcomes:
                 self._start_guarding()
         elif participant.is_active and not is_master:
@@ -99,7 +112,8 @@ class ShardTransactions(Component):
         self._workspace.use_link(link)
         replies: list[bytes] = []
         status = self.participant.receive(request, link.id, self._now(), replies)
-        return encode_response(status, self.participant.token, replies)
+        time = request.time or self.engine.keyspace.now
+        return encode_response(status, self.participant.token, time, replies)
 
     def answer(self, slot: int, txid: bytes) -> str:
         """Return the state of a transaction to a node that takes this one for a slot's owner."""
@@ -131,9 +145,8 @@ class ShardTransactions(Component):
         self._server.hub.barriers.remove(BARRIER_SLOT_LOCKS)
 
     def _is_pinned(self, key: bytes) -> bool:
-        return bool(
-            self.participant.locks.find_holder(key_slot(key), True, self._workspace.running)
-        )
+        writer = self._workspace.in_place.writer
+        return bool(self.participant.locks.find_holder(key_slot(key), True, writer))
 
     def _pass_locks_on(self) -> None:
         """Resume the requests and transactions for which slots have become free."""
@@ -188,6 +201,12 @@ class ShardTransactions(Component):
                 return False
         return state.up
 
+    def read_clock(self) -> int:
+        return self.engine.keyspace.now
+
+    def has_expired_keys(self, locks: Locks, time: int) -> bool:
+        return self._expirations.has_any_after(locks, time)
+
     def may_log(self) -> bool:
         is_serving = self._cluster.sync.availability.state in (SyncState.OFF, SyncState.SERVING)
         return is_serving and self.engine.keyspace.expiring
@@ -207,7 +226,7 @@ class ShardTransactions(Component):
         return self._workspace.commit(part, make_entry)
 
     def discard(self, part: TransactionPart) -> None:
-        self._workspace.discard(part)
+        self._workspace.in_place.undo(part.txid)
         self._guard.is_due = True
 
     def append(self, entry: bytes) -> None:
@@ -256,10 +275,16 @@ class ShardTransactions(Component):
                 "in with masteruser and masterauth."
             )
 
-    def _find_source(self, command: Command, argv: list[bytes]) -> bytes:
+    def _check_script(self, command: Command, argv: list[bytes]) -> Reply:
+        """Return a script's source and the memory limit of Lua. Raises ReplyError."""
         if command.name.startswith(b"fcall"):
-            return self._node.functions.find_source(argv[1])
-        return self._node.scripts.find_source(argv[1], command.name.startswith(b"evalsha"))
+            script, source = self._node.functions.find_source(argv[1])
+        else:
+            is_digest = command.name.startswith(b"evalsha")
+            script, source = self._node.scripts.find_source(argv[1], is_digest)
+        if self.engine.is_full and script.check.flags & DENYOOM:
+            raise ReplyError(OOM)
+        return [source, self._node.scripts.runner.memory_limit]
 
     # The logged state. A master that reloads its data (DEBUG RELOAD) keeps it.
 
@@ -291,12 +316,13 @@ class ShardTransactions(Component):
         participant = self.participant
         parts = participant.parts.values()
         outcomes = participant.outcomes.values()
+        size = participant.retained + self._workspace.in_place.measure()
         return [
             ("cluster_transactions_open", sum(part.decider < 0 for part in parts)),
             ("cluster_transactions_prepared", len(participant.prepared)),
             ("cluster_transactions_outcomes", len(participant.outcomes)),
             ("cluster_transactions_decisions", sum(bool(each.slots) for each in outcomes)),
-            ("cluster_transactions_bytes", participant.retained + sum(part.size for part in parts)),
+            ("cluster_transactions_bytes", size + sum(part.size for part in parts)),
             ("cluster_transactions_committed", participant.committed),
             ("cluster_transactions_aborted", participant.aborted),
             ("cluster_transactions_resolved", participant.resolved),

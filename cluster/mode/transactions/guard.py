@@ -25,6 +25,16 @@ IS_LOCKED: Final = Error(
     b"that transaction has no master."
 )
 SLOT_COMMANDS: Final = (b"cluster|setslot", b"cluster|flushslot")
+UNLOCKED_COMMANDS: Final = frozenset(
+    (
+        *(b"cluster|transaction", b"cluster|transaction_ro", b"cluster|transaction_status"),
+        *SHARD_CHANNEL_COMMANDS,
+    )
+)
+# Commands that see keys, although they neither name them nor are flagged as reads.
+INSPECTING_COMMANDS: Final = frozenset(
+    (b"debug", b"cluster|countkeysinslot", b"cluster|getkeysinslot", b"cluster|slot-stats")
+)
 
 
 class _Reservation:
@@ -60,32 +70,41 @@ class LockGuard:
         if len(argv) == FIRST_STEP and command.name == b"cluster|transaction_ro":
             if argv[ENDING_INDEX] == RELEASE:  # a later guard may refuse it, with BUSY for example
                 self._participant.note_release(argv[2])
-        for each, words in list_requests(session, command, argv):
-            slot = self._find_conflict(each, words)
-            if slot >= 0:
-                return self._postpone(session, command, argv, slot, not each.flags & READONLY)
+        if self._participant.parts or self._participant.outcomes:
+            for each, words in list_requests(session, command, argv):
+                slot = self._find_conflict(session, each, words)
+                if slot >= 0:
+                    return self._postpone(session, command, argv, slot, not each.flags & READONLY)
         if self.waiting:
             self.forget(session)
         return None
 
-    def _find_conflict(self, command: Command, argv: list[bytes]) -> int:
+    def _find_conflict(self, session: Session, command: Command, argv: list[bytes]) -> int:
         """Return the slot, or WHOLE_SHARD, for which a command must wait. -1: none."""
-        slot = self._redirector.find_slot(command, argv)
-        if slot < 0:
-            if command.name in SLOT_COMMANDS:
-                number = parse_integer(argv[2])
-                if number is None or not 0 <= number < SLOTS:
-                    return -1
-                return number if self._participant.is_using(1 << number) else -1
-            # A script without keys may use any.
-            if not command.flags & (WRITE | NO_MANDATORY_KEYS):
+        name = command.name
+        if name in SLOT_COMMANDS:
+            number = parse_integer(argv[2])
+            if number is None or not 0 <= number < SLOTS:
                 return -1
-            if command.name == b"cluster|transaction":
+            return number if self._participant.is_using(1 << number) else -1
+        if not self._locks.has_holders() or name in UNLOCKED_COMMANDS:
+            return -1
+        is_exclusive = not command.flags & READONLY
+        slots = self._redirector.list_slots(command, argv)
+        for slot in slots:
+            if self._locks.find_holder(slot, is_exclusive):
+                return slot
+        if slots:
+            return -1
+        if command.flags & NO_MANDATORY_KEYS:
+            # A script without keys may use any. A router's is rolled back if it meets a lock.
+            if session.is_proxy:
                 return -1
-            slot = WHOLE_SHARD
-        if self._locks.find_holder(slot, not command.flags & READONLY):
-            return -1 if command.name in SHARD_CHANNEL_COMMANDS else slot
-        return -1
+        elif not command.flags & WRITE:
+            if command.flags & READONLY or name in INSPECTING_COMMANDS:
+                self._engine.keyspace.hide_uncommitted()
+            return -1
+        return WHOLE_SHARD if self._locks.find_holder(WHOLE_SHARD, is_exclusive) else -1
 
     def _postpone(
         self, session: Session, command: Command, argv: list[bytes], slot: int, is_exclusive: bool

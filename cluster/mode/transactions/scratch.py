@@ -1,4 +1,4 @@
-"""An engine of its own, in which commands run on copies of keys without anyone seeing it."""
+"""An engine of its own, in which commands run on keys of several shards without anyone seeing it."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ from typing import Final
 
 from sentrio.node.engine.command import MODULE, Command, Group
 from sentrio.node.engine.engine import Engine
-from sentrio.node.engine.proxies import ROUTER_NAME
+from sentrio.node.engine.guards import STAGE_ROUTE
+from sentrio.node.engine.proxies import DISTRIBUTED, ROUTER_NAME
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.observer import KeyspaceObserver
@@ -32,14 +33,18 @@ class ScratchEngine(KeyspaceObserver):
     After :meth:`run`, these describe what the command has done. Each entry begins with a database's
     number:
 
-    effects   the requests that it would have logged
     events    its keyspace events, as key and event, if the real engine emits any
     changed   the keys that it has changed
+
+    A module's command may also leave ``messages``, its PUBLISH requests. If it declares no keys, it
+    may use only the ``available`` ones, and leaves the others that it has tried in ``missing``.
     """
 
     def __init__(self, real: Engine, groups: Sequence[Group]) -> None:
         super().__init__(observes_keys=True, event_classes=ALL_EVENTS)
-        self.effects: list[tuple[int, list[bytes]]] = []
+        self.available: set[bytes] | None = None
+        self.missing: list[bytes] = []
+        self.messages: list[list[bytes]] = []
         self.events: list[tuple[int, bytes, bytes]] = []
         self.changed: dict[tuple[int, bytes], None] = {}
         self.keyspace = keyspace = real.keyspace.sibling(is_indexed=False)
@@ -53,6 +58,9 @@ class ScratchEngine(KeyspaceObserver):
             self._engine.table.install(group)
         self._engine.command_log.attach(self._log)
         self._session = make_session(self._engine)
+        self._engine.guards.add(STAGE_ROUTE, self._check_keys)
+        publish = real.table.list_originals()[b"publish"]
+        self._engine.table.lookup[b"publish"] = Command(publish.spec, self._publish)
         self._adopt_modules()
         real.on_modules_changed.append(self._adopt_modules)
 
@@ -61,6 +69,20 @@ class ScratchEngine(KeyspaceObserver):
         for name, command in self._original.table.list_originals().items():
             if command.flags & MODULE:
                 self._engine.table.lookup[name] = command
+
+    def _check_keys(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
+        if self.available is None:
+            return None
+        try:
+            keys = [argv[at] for at in command.key_positions(argv)]
+        except ValueError:
+            return None  # the handler reports the error
+        self.missing += [key for key in keys if key not in self.available]
+        return DISTRIBUTED if self.missing else None
+
+    def _publish(self, session: Session, argv: list[bytes]) -> Reply:
+        self.messages.append(argv)
+        return self._original.tentative.count_subscribers(argv)
 
     def begin(self) -> None:
         """Take the real engine's time and policy. Call this before keys are copied here."""
@@ -76,7 +98,8 @@ class ScratchEngine(KeyspaceObserver):
     def run(self, client: Session, command: Command, argv: list[bytes]) -> Reply:
         """Execute a command of the real engine, with the database and the user of ``client``."""
         engine, session = self._engine, self._session
-        self.effects = []
+        self.missing = []
+        self.messages = []
         self.events = []
         self.changed = {}
         session.db = self.keyspace.databases[client.db.index]
@@ -93,6 +116,7 @@ class ScratchEngine(KeyspaceObserver):
 
     def clear(self) -> None:
         """Delete all keys."""
+        self.available = None
         for db in self.keyspace.databases:
             for key in list(db.keys()) if db.count else ():
                 db.delete(key)
@@ -100,12 +124,11 @@ class ScratchEngine(KeyspaceObserver):
     def _log(self, wire: bytes) -> None:
         requests: list[list[bytes]] = []
         take_requests(wire, MAX_LOGGED_BULK_BYTES, requests)
-        db = self.effects[-1][0] if self.effects else 0
+        db = self._session.db.index
         for argv in requests:
             if argv[0] == b"SELECT":
                 db = int(argv[1])
             elif argv[0] not in (b"MULTI", b"EXEC"):
-                self.effects.append((db, argv))
                 command = self._engine.table.find(argv)
                 if type(command) is Command and command.spec.group == "stream":
                     # A change of a consumer group reaches no observer.

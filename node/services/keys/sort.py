@@ -74,6 +74,19 @@ class SortPattern:
         return bytes(value) if type(value) is bytearray else None
 
 
+def find_patterns(argv: list[bytes]) -> list[SortPattern]:
+    """Return the patterns by which a SORT request names further keys."""
+    patterns: list[SortPattern] = []
+    args = ArgumentCursor(argv, 2)
+    while args.remaining() >= 2:
+        option = args.take_keyword()
+        if option in (b"by", b"get"):
+            patterns.append(SortPattern(args.take()))
+        elif option in (b"limit", b"store"):
+            args.skip()
+    return [pattern for pattern in patterns if not pattern.constant]
+
+
 @mypyc_attr(acyclic=True, free_list_len=1)
 class SortOptions:
     """The options of a SORT.

@@ -1,0 +1,185 @@
+"""Lets open transactions see their own changes, at a cost that follows what they touch.
+
+A write whose reply is needed before the commit runs on the real key, under an undo log. The key's
+slot is locked, so no other request sees the change. What the command would have logged and emitted
+becomes the part's *changes*.
+
+The changes alone define a part. What is in place is only a cache of them: it is undone before the
+part is prepared or committed, and whenever something needs the committed data of the whole shard,
+as a snapshot does. The part's next step then applies its changes again.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.cluster.machine.transactions.participant import TransactionPart
+from sentrio.cluster.mode.transactions.scratch import make_session
+from sentrio.node.engine.command import Command
+from sentrio.node.engine.command_log import FILE_ONLY, MESSAGE, REPLICAS_ONLY
+from sentrio.node.engine.engine import Engine
+from sentrio.node.engine.session import Session
+from sentrio.node.engine.undo import UndoLog, keep_written_keys
+from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM, Database
+from sentrio.node.protocol.resp import Reply, ReplyError
+
+# A change is a list of words: one of these kinds, a database, a protocol, and a request or event.
+DEFERRED: Final = b"command"  # a client's command, whose reply is wanted
+EFFECT: Final = b"effect"  # what a command has logged. Each is for one slot
+EVENT: Final = b"event"  # a key and an event that a command has emitted
+PUBLICATION: Final = b"message"  # a PUBLISH or SPUBLISH whose reply has already been given
+
+WORD_BYTES: Final = 48  # the memory of an argument, besides its length
+
+
+def add_change(
+    part: TransactionPart, kind: bytes, db: int, protocol: int, words: list[bytes]
+) -> None:
+    """Append a change to a part, and count its memory."""
+    for word in words:
+        part.size += len(word) + WORD_BYTES
+    part.changes.append([kind, b"%d" % db, b"3" if protocol == 3 else b"2", *words])
+
+
+class _Applied:
+    """The first ``count`` changes of a part are in place, and ``undo`` can take them back."""
+
+    __slots__ = ("undo", "count")
+
+    def __init__(self, undo: UndoLog) -> None:
+        self.undo = undo
+        self.count = 0
+
+
+class InPlaceWrites:
+    """The uncommitted changes in one node's keyspace.
+
+    ``writer`` is the ID of the part that is executing a write, or b"". Its keys may then expire.
+    """
+
+    def __init__(self, engine: Engine) -> None:
+        self.writer = b""
+        self._engine = engine
+        self._applied: dict[bytes, _Applied] = {}  # by the ID of the part
+        self._replaying = make_session(engine)
+        self._replaying.id = 0  # its commands have been accepted before
+
+    def write(
+        self, part: TransactionPart, session: Session, command: Command, argv: list[bytes]
+    ) -> Reply:
+        """Execute a write in place, add its changes to the part, and return its reply."""
+        engine = self._engine
+        self.catch_up(part)
+        applied = self._begin(part)
+        self.writer = part.txid
+        try:
+            if not engine.keyspace.expiring:
+                _delete_expired_keys(session.db, command, argv)
+            reply = engine.call(session, command, argv)
+        finally:
+            self.writer = b""
+            effects = self._end(applied)
+        for db, effect in effects:
+            if db != MESSAGE:
+                add_change(part, EFFECT, db & ~(REPLICAS_ONLY | FILE_ONLY), 2, effect)
+        for held in applied.undo.take_events():
+            add_change(part, EVENT, held.db.index, 2, [held.key, held.event])
+        if engine.tentative.messages:
+            for _, message in engine.tentative.messages:
+                add_change(part, PUBLICATION, 0, 2, message)
+            engine.tentative.messages = []
+        applied.count = len(part.changes)
+        return reply
+
+    def catch_up(self, part: TransactionPart) -> None:
+        """Apply those changes of a part that are not in place, so that a step can see them."""
+        applied = self._applied.get(part.txid)
+        if len(part.changes) == (0 if applied is None else applied.count):
+            return
+        keyspace = self._engine.keyspace
+        applied = self._begin(part)
+        try:
+            for change in part.changes[applied.count :]:
+                db = keyspace.databases[int(change[1])]
+                name = change[3].lower()
+                if change[0] == EFFECT:
+                    self.replay(db, change[3:])
+                elif change[0] == DEFERRED and name in (b"flushdb", b"flushall"):
+                    keyspace.flush([db] if name == b"flushdb" else keyspace.databases)
+        finally:
+            self._end(applied)
+        applied.count = len(part.changes)
+
+    def replay(self, db: Database, argv: list[bytes]) -> None:
+        """Execute an effect as a replica would. Its command has been counted and has its events."""
+        engine, session = self._engine, self._replaying
+        keyspace = engine.keyspace
+        command = engine.table.find_logged(argv)
+        assert type(command) is Command, argv[0]
+        session.db = db
+        session.running = command
+        flags, keyspace.notify_flags = keyspace.notify_flags, 0
+        keyspace.inhibit_expiry(APPLYING_MASTER_STREAM, True)
+        try:
+            if keyspace.undo_log is not None:
+                keep_written_keys(db, command, argv)
+            command.handler(session, argv)
+        except ReplyError as error:
+            engine.report_bug(command, error)
+        finally:
+            keyspace.inhibit_expiry(APPLYING_MASTER_STREAM, False)
+            keyspace.notify_flags = flags
+        if keyspace.pending:
+            engine.propagation.settle(session, argv)
+        session.running = None
+
+    def undo(self, txid: bytes) -> None:
+        """Take back what one part has changed in place."""
+        applied = self._applied.pop(txid, None)
+        if applied is not None:
+            applied.undo.roll_back()
+
+    def undo_all(self) -> None:
+        """Leave only committed data in the keyspace, except for a write that is running."""
+        for txid in list(self._applied):
+            if txid != self.writer:
+                self.undo(txid)
+
+    def measure(self) -> int:
+        """Return the bytes of the undo logs."""
+        return sum([applied.undo.size for applied in self._applied.values()])
+
+    def _begin(self, part: TransactionPart) -> _Applied:
+        engine = self._engine
+        applied = self._applied.get(part.txid)
+        if applied is None:
+            applied = self._applied[part.txid] = _Applied(UndoLog(engine.keyspace))
+        if not engine.command_log.readers:
+            engine.command_log.readers.append(_ignore)  # or the commands would name no effects
+        engine.propagation.begin_unit()
+        applied.undo.resume()
+        return applied
+
+    def _end(self, applied: _Applied) -> list[tuple[int, list[bytes]]]:
+        """Return what has been logged since :meth:`_begin`, instead of logging it."""
+        engine = self._engine
+        applied.undo.suspend()
+        effects = engine.propagation.clear_unit()
+        engine.propagation.end_unit()
+        engine.command_log.detach(_ignore)
+        return effects
+
+
+def _delete_expired_keys(db: Database, command: Command, argv: list[bytes]) -> None:
+    """Delete keys that a pause has kept from expiring. The effects of a write would find them."""
+    try:
+        positions = command.key_positions(argv)
+    except ValueError:
+        return  # the handler reports the error
+    for at in positions:
+        if db.is_expired(argv[at]):
+            db.expire(argv[at])
+
+
+def _ignore(wire: bytes) -> None:
+    """Read the command log, and do nothing with it."""
