@@ -149,7 +149,7 @@ class Redirector:
         """Return the slot of all keys of a request, or -1 if they have several or there is none."""
         if kind == FIRST:
             return key_slot(argv[1])
-        if kind == EACH or kind == PAIRS:  # noqa: PLR1714 (faster when compiled)
+        if EACH <= kind <= PAIRS:
             return _common_slot(argv, 1, kind - EACH + 1)
         if kind == COUNTED and len(argv) > 3 and argv[2] == b"1":
             return key_slot(argv[3])

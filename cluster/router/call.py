@@ -25,7 +25,6 @@ class Call:
     - ``has_current_rules``: its user's rules have just been read for it.
     - ``rules_error``: its reply if those rules could not be read, or empty.
     - ``has_fresh_slots``: the slot map has been refreshed for it.
-    - ``has_looked_up_script``: a node has been asked for the text of its EVALSHA.
     """
 
     __slots__ = (
@@ -35,7 +34,6 @@ class Call:
         "has_current_rules",
         "rules_error",
         "has_fresh_slots",
-        "has_looked_up_script",
     )
 
     def __init__(self, command: Command, argv: list[bytes]) -> None:
@@ -45,7 +43,6 @@ class Call:
         self.has_current_rules = False
         self.rules_error = b""
         self.has_fresh_slots = False
-        self.has_looked_up_script = False
 
 
 def find_slot(command: Command, argv: list[bytes]) -> int:

@@ -7,12 +7,13 @@ from typing import Final
 
 from mypy_extensions import mypyc_attr
 
+from sentrio.cluster.machine.transactions.steps import StepContext
 from sentrio.cluster.router.call import NO_SLOT, Call
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.identity import Identity
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.pool import Pool
-from sentrio.cluster.router.upstream.request import RequestGroup, Sender
+from sentrio.cluster.router.upstream.request import Request, RequestGroup, Sender
 from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.command import READONLY, Command
 from sentrio.node.engine.session import GATE_NO_TOUCH
@@ -72,11 +73,9 @@ class Client(Sender):
     - ``caching_target``: that next request; empty until it arrives.
     - ``is_new_login``: its user's rules have not been read since it logged in.
     - ``is_fenced``: its next request waits for all replies (:meth:`try_fence`).
-    - ``transactions``: how many of its unanswered requests are transactions over several slots.
-    - ``ordered_slot``: with ``router-order full``, the slot of its last request, or negative.
-    - ``last_message``: its ``total`` of requests when the last PUBLISH had been sent.
+    - ``has_unordered``: some unanswered requests may not be linked (``router-order key``).
+    - ``needs_plan``: a node has refused its last watched transaction, so the next is distributed.
     - ``window``: the maximum number of its requests in flight.
-    - ``claimed``: keys for which later requests may have to wait.
     """
 
     __slots__ = (
@@ -99,11 +98,11 @@ class Client(Sender):
         "caching_target",
         "is_new_login",
         "is_fenced",
-        "transactions",
-        "ordered_slot",
-        "last_message",
+        "has_unordered",
+        "needs_plan",
         "window",
-        "claimed",
+        "_context",
+        "_context_pool",
     )
 
     def __init__(self, connection: Connection, dispatcher: Dispatcher) -> None:
@@ -127,17 +126,30 @@ class Client(Sender):
         self.caching_target: list[bytes] = []
         self.is_new_login = False
         self.is_fenced = False
-        self.transactions = 0
-        self.ordered_slot = NO_SLOT
-        self.last_message = 0
+        self.has_unordered = False
+        self.needs_plan = False
         self.window = INITIAL_WINDOW
-        self.claimed: dict[bytes, bool] = {}
+        self._context: StepContext | None = None
+        self._context_pool: Pool | None = None
 
     @property
     def identity(self) -> Identity:
         """The credentials, protocol and database with which the client's requests are executed."""
         session = self.session
         return Identity(self.user, self.password, session.protocol, session.db.index)
+
+    def get_step_context(self) -> StepContext:
+        """Return the database, protocol and login of the client's unanswered requests."""
+        if self._context is None or self._context_pool is not self.pool:
+            identity = self.pool.identity
+            self._context = StepContext(
+                identity.db, identity.protocol, identity.user, identity.password
+            )
+            self._context_pool = self.pool
+        return self._context
+
+    def proceed(self, request: Request) -> None:
+        self.dispatcher.proceed(self.pool, request)
 
     def fence(self) -> None:
         self.is_fenced = True
@@ -212,23 +224,32 @@ class Client(Sender):
     def forward(self, call: Call, slot: int) -> Reply:
         """Send a request to the owner of a slot, promise the reply, and return NO_REPLY.
 
-        With NO_SLOT, any node can execute it.
+        With NO_SLOT, any node can execute it. With MULTI_SLOT, a transaction does.
         """
-        self.send(call.command, call.argv, slot)
+        self.send(self.make_request(call.command, call.argv, slot))
         return NO_REPLY
 
-    def send(self, command: Command, argv: list[bytes], slot: int) -> None:
-        """Like :meth:`forward`, for a request that needs no :class:`Call`."""
-        dispatcher = self.dispatcher
-        request = dispatcher.make(argv, slot, bool(command.flags & READONLY), self)
-        if slot == NO_SLOT:
+    def make_request(self, command: Command, argv: list[bytes], slot: int) -> Request:
+        """Return the request that :meth:`forward` would send. Its reply has been promised."""
+        request = self.dispatcher.make(argv, slot, bool(command.flags & READONLY), self)
+        if slot < 0:
             request.slot = self.home_slot
-            request.any_node = True
+            request.any_node = slot == NO_SLOT
+            request.is_distributed = request.may_share = slot != NO_SLOT
         if self.caching_request:
             request.group = RequestGroup([self.caching_request, argv], False)
             self.caching_request = []
         request.batch, request.index = self.add()
-        dispatcher.send(self.pool, request)
+        return request
+
+    def send(self, request: Request) -> None:
+        """Send a request so that it takes effect after the client's earlier ones."""
+        if self.own_pool is not None and self.pool is self.own_pool:
+            # Tracking and CLIENT NO-TOUCH apply only to what the client's connections carry.
+            request.may_share = request.may_share and request.is_distributed
+        request.earlier = self.last
+        self.last = request
+        self.dispatcher.send(self.pool, request)
 
     # Waiting.
 

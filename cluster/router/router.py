@@ -85,7 +85,7 @@ class Router(Component):
 
         broadcasts = Broadcasts(dispatcher, list_report_merges(dispatcher))
         scripts = ScriptPlans(dispatcher, broadcasts)
-        self.coordination = Coordination(dispatcher, self._start)
+        self.coordination = Coordination(dispatcher, scripts.planner, self._start)
 
         handlers = make_refusing_handlers()
         broadcasting = Broadcasting(handlers, dispatcher, broadcasts)
@@ -124,7 +124,7 @@ class Router(Component):
         user = config.text("masteruser") or "default"
         password = config.text("masterauth") or config.text("requirepass")
         self.discovery.log_in(Credentials(user, password))
-        self.coordination.log_in(user.encode(), password.encode())
+        self.coordination.masters.log_in(user.encode(), password.encode())
         self.rights.log_in(user.encode(), password.encode())
 
     def sections(self) -> Sequence[Section]:
@@ -138,7 +138,9 @@ class Router(Component):
             ("router_mem_clients", self.engine.client_stats.clients_memory),
             ("router_links", self._links),
             ("router_mem_links", self._link_memory),
-            ("router_transactions", len(self.coordination.jobs)),
+            ("router_transactions", self.coordination.count_jobs()),
+            ("router_distributed_requests", self.coordination.executed),
+            ("router_transaction_batches", self.coordination.committed),
             ("router_transaction_retries", self.coordination.retries),
             ("router_recoveries", self.recoveries.count),
             ("router_slow_reads", len(self._claims.running)),
@@ -193,6 +195,8 @@ class Router(Component):
 
     def session_closed(self, session: Session) -> None:
         self.session_reset(session)
+        if isinstance(session.promises, Client):
+            session.promises.last = None  # the request refers back to the client
 
     def session_reset(self, session: Session) -> None:
         """Close the client's own connections."""

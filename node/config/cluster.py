@@ -174,8 +174,7 @@ CLUSTER: Final[list[Directive]] = [
         64 * 1024 * 1024,
         1024,
         INT64_MAX,
-        "Size limit for one cross-slot transaction on this node: its commands, and the values "
-        "that it copies or fetches.",
+        "The size of the largest value that a command may move between shards.",
     ),
     Text(
         "cluster-announce-ip",

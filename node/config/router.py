@@ -18,10 +18,10 @@ ROUTER: Final[list[Directive]] = [
     ),
     Enum(
         "router-order",
-        "key",
+        "full",
         ("key", "full"),
-        "Which pipelined requests of a client are executed in order: those for the same key, or "
-        "all of them, at the cost of a round trip whenever the slot changes.",
+        "Which pipelined requests of a client take effect in order: all of them, or only those for "
+        "the same key, which is cheaper.",
     ),
     Integer(
         "router-timeout",

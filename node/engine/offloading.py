@@ -156,11 +156,13 @@ class Offloading:
         command: Command,
         argv: list[bytes],
         read: Callable[[], Reply],
+        may_fork: bool,
     ) -> Reply:
         """Return the result of ``read``, which ``session`` executes for a proxy's connection.
 
         If it is slow, a child calls it again, and the result is a ticket or CROWDED. It must change
-        nothing. The slow log then shows ``command`` with ``argv``.
+        nothing. The slow log then shows ``command`` with ``argv``. Without ``may_fork``, the result
+        of a slow read is always CROWDED.
         """
         self._proxy = proxy
         try:
@@ -169,6 +171,8 @@ class Offloading:
             session.running = None
         finally:
             self._proxy = None
+        if not may_fork:
+            return CROWDED
         assert self.offloader is not None
         reply = self.offloader.start_step(proxy, session, command, argv, read)
         return read() if reply is None else reply

@@ -78,6 +78,11 @@ class UndoRecords:
         """Emit a keyspace event at the commit."""
         self._events.append(HeldEvent(db, key, event_class, event))
 
+    def take_events(self) -> list[HeldEvent]:
+        """Remove and return the events held so far, for a caller that emits them itself."""
+        events, self._events = self._events, []
+        return events
+
     def call_on_commit(self, function: Callable[[], None]) -> None:
         """Postpone a side effect until the commit. A rollback drops it."""
         self._on_commit.append(function)

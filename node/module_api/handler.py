@@ -45,7 +45,7 @@ class Handler:
         if self._is_async:
             begin = partial(self._make_coroutine, ctx, argv)
             return binding.server._coroutines.execute(session, invocation, begin)
-        if session.is_proxy and not command.spec.keys and not session.in_exec:
+        if session.is_proxy and not session.in_exec and not command.spec.keys:
             return self._call_tentatively(ctx, invocation)
         return self._call(ctx, invocation)
 

@@ -112,6 +112,8 @@ class Module:
                 )
             if deterministic and not keys:
                 raise TypeError(f"The command {name} needs a Key parameter to be deterministic")
+            if not is_async and not keys:
+                flags.append("touches_arbitrary_keys")
             self._reserve(words, since)
             self._declared.group.command(
                 parser.name.decode(),

@@ -114,10 +114,6 @@ COMMIT_INCOMPLETE: Final = (
 )
 COORDINATOR_FAILED: Final = b"UNCONFIRMED The router has failed in a transaction: see its log."
 SCRIPT_ABORTED: Final = b"REFUSED The script's transaction was aborted."
-SCRIPT_TOO_SLOW: Final = (
-    b"REFUSED The script uses keys in several slots, and has locked them for 5 s. Nothing was "
-    b"changed. Make it shorter, or give its keys the same hash tag."
-)
 SETTING_IN_SCRIPT: Final = (
     b"REFUSED A script with keys in several slots cannot call '%b'. Send it on its own."
 )

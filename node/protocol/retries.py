@@ -45,7 +45,7 @@ DENIALS: Final = (b"-NOPERM ", b"-NOAUTH ", b"-WRONGPASS ")
 
 _NODE_TEXTS: Final = re.compile(
     rb"-(TRYAGAIN (Multiple keys request|Slot is being trimmed|An earlier request on"
-    rb"|The slot is locked by"
+    rb"|The slot is locked by|The request needs a distributed"
     rb"|The key's migration|The node's role has)|UNCONFIRMED The request was executed"
     rb"|CLUSTERDOWN (The cluster is down|Hash slot not served|This master cannot|The slot may have)"
     rb"|LOADING \w+ is loading the dataset|MASTERDOWN Link with|READONLY )"

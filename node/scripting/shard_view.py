@@ -13,14 +13,14 @@ if TYPE_CHECKING:
     from sentrio.node.engine.cluster_view import ClusterView
 
 ALL_KEYS_COMMANDS: Final = frozenset(
-    (b"dbsize", b"flushall", b"flushdb", b"keys", b"randomkey", b"scan")
+    (b"dbsize", b"flushall", b"flushdb", b"info", b"keys", b"randomkey", b"scan")
 )
 # The beginning of a pattern, up to the end of its first hash tag, if it has no wildcards.
 _TAGGED_PREFIX: Final = re.compile(rb"[^*?\[\\{]*+\{[^*?\[\\}]++\}")
 
 
 def needs_other_shards(cluster: ClusterView, name: bytes, argv: list[bytes]) -> bool:
-    """Return whether a command lists or deletes keys that may be another shard's, or locked."""
+    """Return whether a command concerns all keys, some of which may be another shard's."""
     if name not in ALL_KEYS_COMMANDS:
         return False
     pattern = argv[1] if name == b"keys" else b""

@@ -136,7 +136,7 @@ class PubSub(Component):
         # Called with a shard channel, a message and how many clients get it.
         self.on_shard_message: list[Callable[[bytes, bytes, int], None]] = []
         self._events: EventPublisher | None = None  # set while keyspace events are enabled
-        self.engine.tentative.count_subscribers = self.count_subscribers
+        self.engine.tentative.count_subscribers = self._count_receivers
         self._config.on_change("notify-keyspace-events", self._configure)
         self._configure()
 
@@ -210,9 +210,9 @@ class PubSub(Component):
         """Leave a message to the commit of the changes that precede it. Return the reply."""
         assert ctx.running is not None
         self.engine.tentative.messages.append((ctx.running, argv))
-        return self.count_subscribers(argv)
+        return self._count_receivers(argv)
 
-    def count_subscribers(self, argv: list[bytes]) -> int:
+    def _count_receivers(self, argv: list[bytes]) -> int:
         """Return the reply to PUBLISH or SPUBLISH, without sending the message."""
         channel = argv[1]
         if argv[0].lower() == b"spublish":

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.acl.user import CHANNEL, COMMAND, KEY
-from sentrio.node.engine.command import MODULE, SKIP_MONITOR, Group, key
+from sentrio.node.engine.command import SKIP_MONITOR, TOUCHES_ARBITRARY_KEYS, Group, key
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.meter import OVERSIZED, reply_size
 from sentrio.node.engine.session import GATE_MULTI, GATE_NO_TOUCH, GATE_RESTRICTED, Session
@@ -136,7 +136,7 @@ class Transactions(Component):
         if transaction.flags & SKIP_MONITOR:  # it has scripts, which may take long
             ctx.asking = transaction.is_asking
             return self.engine.suspension.run(ctx, argv, lambda: self._run_scripts(ctx, queue))
-        return self._run(ctx, queue, transaction.flags & MODULE != 0)
+        return self._run(ctx, queue, transaction.flags & TOUCHES_ARBITRARY_KEYS != 0)
 
     def _run(self, ctx: Session, queue: list[QueuedCommand], has_any_keys: bool) -> Reply:
         """Execute queued commands as a unit, and return the list of their replies.

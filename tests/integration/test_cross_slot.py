@@ -27,8 +27,8 @@ def cluster() -> Iterator[Cluster]:
 
 
 @pytest.fixture(scope="module")
-def ordered(cluster: Cluster) -> Iterator[RouterProcess]:
-    with RouterProcess(cluster.nodes, "--router-order", "full") as running:
+def by_key(cluster: Cluster) -> Iterator[RouterProcess]:
+    with RouterProcess(cluster.nodes, "--router-order", "key") as running:
         yield running
 
 
@@ -57,10 +57,10 @@ def text_of(reply: Reply) -> bytes:
 
 
 def test_the_last_item_is_sold_once(
-    cluster: Cluster, ordered: RouterProcess, client: Client
+    cluster: Cluster, by_key: RouterProcess, client: Client
 ) -> None:
     with ExitStack() as stack:
-        buyers = [stack.enter_context(Client(each)) for each in (cluster.router, ordered) * 2]
+        buyers = [stack.enter_context(Client(each)) for each in (cluster.router, by_key) * 2]
         for sold in range(1, 31):
             assert client("SET", "a", 1) == OK
             for buyer in buyers:
@@ -68,14 +68,18 @@ def test_the_last_item_is_sold_once(
             assert [reply for buyer in buyers if (reply := buyer.read())] == [sold]
 
 
-def test_by_default_other_keys_do_not_wait(cluster: Cluster, client: Client) -> None:
-    with held_up(cluster, client, "SET a 1; SET b 2"):
-        cluster.wait_until(lambda: call(cluster[0], "GET", "b") == b"2", "the second write")
-    assert [client.read(), client.read()] == [OK, OK]
+def test_with_order_by_key_other_keys_do_not_wait(
+    cluster: Cluster, by_key: RouterProcess, client: Client
+) -> None:
+    with Client(by_key) as writer:
+        assert writer("GET", "b") == NULL_BULK
+        with held_up(cluster, writer, "SET a 1; SET b 2"):
+            cluster.wait_until(lambda: call(cluster[0], "GET", "b") == b"2", "the second write")
+        assert [writer.read(), writer.read()] == [OK, OK]
 
 
-def test_full_order(cluster: Cluster, ordered: RouterProcess, client: Client) -> None:
-    with Client(ordered) as writer, Client(ordered) as reader:
+def test_by_default_all_writes_keep_their_order(cluster: Cluster, client: Client) -> None:
+    with Client(cluster.router) as writer, Client(cluster.router) as reader:
         with held_up(cluster, writer, "SET a 1; SET b 2"):
             assert reader("GET", "b") == NULL_BULK  # it would be behind the write
         assert [writer.read(), writer.read()] == [OK, OK]
@@ -109,17 +113,6 @@ def test_a_script_may_compute_the_names_of_keys(client: Client) -> None:
     assert client("EVAL", script, 1, "job") == 1
     assert client("MGET", "job:1", "job:20") == [b"1", b"20"]
     assert client("DBSIZE") == 20
-
-
-def test_a_transaction_that_is_too_large_changes_nothing(cluster: Cluster, client: Client) -> None:
-    directive = "cluster-transaction-max-bytes"
-    call(cluster[1], "CONFIG", "SET", directive, "1mb")
-    try:
-        reply = client("MSET", "b", 1, "a", b"x" * 2_000_000)
-    finally:
-        call(cluster[1], "CONFIG", "SET", directive, "64mb")
-    assert directive.encode() in text_of(reply)
-    assert client("DBSIZE") == 0
 
 
 def test_the_clients_own_rights_count(cluster: Cluster, client: Client) -> None:

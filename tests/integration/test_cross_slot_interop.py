@@ -31,12 +31,20 @@ REQUESTS = [
     ("SUNIONSTORE", "{c}set", "{a}set", "{b}none"),
     ("RENAME", "{b}five", "{c}five"),
     ("RENAME", "{a}four", "{b}four"),
+    # These run at one node, and are logged with keys in several slots.
+    ("MSET", "{b}six", 6, "{c}seven", 7, "{c}eight", 8),
+    ("DEL", "{c}seven", "{b}six"),
+    ("EVAL", "redis.call('RENAME', KEYS[1], '{b}eight')", 1, "{c}eight"),
+    ("SMOVE", "{c}set", "{b}set", 2),
+    ("SUNIONSTORE", "{c}set", "{b}set", "{c}set"),
+    ("DEL", "{b}set"),
 ]
 DATA = {
     b"{b}one": b"3",
     b"{c}two": b"2",
     b"{b}four": b"4",
     b"{c}five": b"5",
+    b"{b}eight": b"8",
     b"{b}list": [b"x"],
     b"{c}set": [b"1", b"2"],
 }

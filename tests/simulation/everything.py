@@ -143,6 +143,10 @@ class Simulation:
     def cut(self, sources: Sequence[str], targets: Sequence[str]) -> None:
         self._network.cut |= {(source, target) for source in sources for target in targets}
 
+    def set_latency(self, seconds: float) -> None:
+        """Replace the network's latency, which the seed has chosen."""
+        self._network.latency = seconds
+
     def lose(self, source: str, target: str) -> None:
         """Lose what one host sends on its open connections to another, which notices nothing."""
         route = source, target

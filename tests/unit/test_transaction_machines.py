@@ -102,7 +102,7 @@ def test_a_decision_pins_its_slot_until_no_shard_is_prepared(world: CrossSlotWor
     send(shard, m.TRY, m.COMMIT, [0, 1, 3])
     shard.fail_over()
     for slot, state in ((1, m.IS_ABSENT), (3, m.IS_PREPARED), (3, m.IS_COMMITTED)):
-        assert shard.participant.answer(b"t") == m.IS_COMMITTED
+        assert shard.participant.answer(b"t").startswith(m.IS_COMMITTED)
         assert shard.participant.is_using(1)
         shard.participant.learn(slot, b"t", state, 0)
     assert not shard.participant.is_using(1)

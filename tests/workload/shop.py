@@ -46,6 +46,10 @@ class Shop:
         self.bank = name(b"{a}ann", b"{a}abe", b"{b}bob", b"{b}bea", b"{c}cy", b"{c}cat")
         self.stock, *self.sold = name(b"{b}stock", b"{a}sold", b"{b}sold", b"{c}sold")
         self.queue, self.done = name(b"{b}orders", b"{a}shipped")
+        # One pipeline increments these in order. A failed one may skip some.
+        self.stations = name(b"{a}gate", b"{b}hall", b"{c}yard", b"{a}dock", b"{b}road", b"{a}door")
+        self.unfinished_passes = 0
+        self.station_counts: list[list[int]] = []  # each from the last station to the first
         self.accounts = [*self.bank, self.stock, *self.sold]
         self.lists = [*map(name_journal, self.accounts), self.queue, self.done]
         self.history: list[Order] = []
@@ -55,6 +59,9 @@ class Shop:
 
     def check(self, lists: Mapping[bytes, list[bytes]], counters: Mapping[bytes, int]) -> None:
         """Raise Broken unless one server could have given the replies, and have these data."""
+        for counts in [] if self.unfinished_passes else self.station_counts:
+            if counts != sorted(counts):
+                raise Broken(f"a pipeline is out of order: its counters are {counts[::-1]}")
         for read, total in self.sums:
             if total:
                 raise Broken(f"{read} is not atomic: the accounts are off by {total}")

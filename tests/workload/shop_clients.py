@@ -27,6 +27,8 @@ if source + ARGV[3] >= tonumber(ARGV[2]) then
 end
 return {lengths[1], lengths[2], source, target}
 """
+# The same for a script that declares only its first key, and finds the others among ARGV.
+UNDECLARED_TRANSFER: Final = b"local KEYS = {KEYS[1], ARGV[4], ARGV[5], ARGV[6]}" + TRANSFER
 LENGTHS: Final = b"""
 local lengths = {}
 for at, key in ipairs(KEYS) do lengths[at] = redis.call('LLEN', key) end
@@ -60,6 +62,7 @@ class ShopClient(Client):
         if router is not None:
             self._actions |= {self._add_up: 1, self._produce: 2, self._consume: 2}
             self._actions |= {self._transfer_score: 1, self._add_up_scores: 1}
+            self._actions |= {self._pass_stations: 1, self._count_stations: 1}
 
     def _filter(self, keys: Sequence[bytes], tag: bytes) -> list[bytes]:
         """Return the keys that this client can use together."""
@@ -121,6 +124,8 @@ class ShopClient(Client):
         order = self._begin_transfer(link, tag, "EVAL")
         request: list[Word] = ["EVAL", TRANSFER, 4, *order.accounts, *order.appends]
         request += [order.token, order.amount, OPENING_BALANCE]
+        if self._router is not None and self._draw.random() < 0.5:
+            request = ["EVAL", UNDECLARED_TRANSFER, 1, request[3], *request[7:], *request[4:7]]
         reply = await self._request(link, tag, order, [request])
         if reply is not None:
             _note(order, reply[:2], reply[2:])
@@ -182,6 +187,19 @@ class ShopClient(Client):
         reply = await self._request(link, tag, order, [("ZUNION", len(keys), *keys, "WITHSCORES")])
         if reply and reply != [b"score", b"0"]:
             raise Broken(f"{order} is not of one instant: it is answered with {reply!r}")
+
+    async def _pass_stations(self, link: Link, tag: bytes) -> None:
+        shop = self._shop
+        shop.unfinished_passes += 1
+        replies = await self._exchange(link, tag, [("INCR", key) for key in shop.stations])
+        shop.unfinished_passes -= all(isinstance(reply, int) for reply in replies)
+
+    async def _count_stations(self, link: Link, tag: bytes) -> None:
+        """Read the stations backwards, so that none can seem ahead of the one before it."""
+        stations = self._shop.stations[::-1]
+        replies = await self._exchange(link, tag, [("GET", key) for key in stations])
+        if not any(isinstance(reply, ErrorReply) for reply in replies):
+            self._shop.station_counts.append([int(reply or 0) for reply in replies])
 
     async def _produce(self, link: Link, tag: bytes) -> None:
         order = self._begin_order(link, "RPUSH")

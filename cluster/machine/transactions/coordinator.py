@@ -11,6 +11,9 @@ is only tried, and is known to the next attempt. So no cycle of waiting transact
 2. The decider commits.
 3. The prepared shards commit.
 
+**The time** of a transaction is the latest at which one of its shards granted the first locks.
+Steps that see data wait until it is known. So no key that was alive then has been deleted.
+
 A part can be prepared along with its first locks, and a transaction within one shard needs one
 request. So MULTI over two shards takes three round trips, and MGET two.
 
@@ -20,30 +23,40 @@ so the reply can be claimed after the locks have been released.
 
 from __future__ import annotations
 
-from typing import Final, Protocol
+from collections.abc import Callable
+from typing import Final
+
+from mypy_extensions import mypyc_attr
 
 from sentrio.cluster.machine.transactions.locks import WHOLE_SHARD, Locks
 from sentrio.cluster.machine.transactions.messages import (
+    CHECK,
     COMMIT,
     CONTEXT,
     DEFER,
     DONE,
     ENDING_INDEX,
     FETCH,
+    FIRST_REPLY,
     GIVE,
     KEEP,
     LOCKED,
     MORE,
     OFFLOAD,
+    OOM_CONTEXT,
     PREPARE,
+    QUICK,
+    READ,
     REFUSED,
     RELEASE,
     SLOT_COUNT,
     STEP_CROWDED,
     STEP_TICKET,
+    TIME,
     TRY,
     USE,
     WAIT,
+    WRITE,
     StepRefused,
     add_step,
     make_request,
@@ -96,17 +109,21 @@ class OutcomeUnknown(Exception):
         self.wire = wire
 
 
-class CoordinatorDriver(Protocol):
+@mypyc_attr(allow_interpreted_subclasses=True)
+class CoordinatorDriver:
     """What a coordinator needs of its router. Nodes are opaque and hashable."""
 
     def find_master(self, slot: int) -> object:
         """Return the node that serves a slot. Raises AttemptFailed."""
+        raise NotImplementedError
 
     def rank(self, node: object) -> str:
         """Return a node's place in the order of locking, which is the same at all routers."""
+        raise NotImplementedError
 
     def count_slots(self, node: object) -> int:
         """Return how many slots a node owns."""
+        raise NotImplementedError
 
     def forget(self, node: object, txid: bytes) -> None:
         """Tell a decider, at some time, that all shards have committed a transaction."""
@@ -135,6 +152,7 @@ class _Shard:
         "deferred",
         "is_changed",
         "is_open",
+        "is_started",
         "is_prepared",
     )
 
@@ -148,13 +166,15 @@ class _Shard:
         self.deferred: list[Step] = []  # those that the commit answers
         self.is_changed = False
         self.is_open = False  # it may have a part of the transaction
+        self.is_started = False  # that part has got its first locks
         self.is_prepared = False  # that part may be prepared
 
 
 class Coordinator(Execution):
     """One attempt. ``txid`` is unique, and ``tokens`` has the last fencing token of each node.
 
-    After any exception, the caller must send the messages of :meth:`abort`.
+    After any exception, the caller must send the messages of :meth:`abort`. ``before_first_round``
+    may ask for further locks, if a plan needs a reply before the commit.
     """
 
     def __init__(
@@ -168,6 +188,9 @@ class Coordinator(Execution):
         super().__init__(context)
         self.txid = txid
         self.shards: dict[object, _Shard] = {}  # by node
+        self.before_first_round: Callable[[], None] | None = None
+        self._time = 0  # in Unix milliseconds: so far, the latest of the shards' clocks
+        self._is_time_fixed = False
         self._driver = driver
         self._known = known
         self._tokens = tokens
@@ -199,6 +222,15 @@ class Coordinator(Execution):
         """Return the nodes that may have a part of the transaction."""
         return [shard.node for shard in self.shards.values() if shard.is_open]
 
+    def keep_alive(self) -> Round:
+        """Return messages that keep undecided parts from timing out. Their replies do not matter."""
+        messages: Round = []
+        for shard in self.shards.values():
+            if shard.is_started and shard.is_open and not self._may_be_committed:
+                argv = make_request(self.txid, MORE, {}, KEEP, [], False)
+                messages.append(Message(PINNED, shard.node, shard.slot, argv))
+        return messages
+
     def lock(self, slot: int, is_exclusive: bool) -> None:
         _merge(self._known.slots, slot, is_exclusive)
         _want(self._find_shard(slot), slot, is_exclusive)
@@ -222,12 +254,29 @@ class Coordinator(Execution):
     # Steps.
 
     def run(self, steps: list[Step]) -> Rounds:
+        if self.before_first_round is not None:
+            self.before_first_round()
+            self.before_first_round = None
         if self.deferred:
             self._advance_deferred(steps)
         for step in steps:
             self._assign(step)
-        shards = [shard for shard in self.shards.values() if shard.steps or shard.missing]
-        yield from self._exchange(shards, [self._make_message(each, KEEP, []) for each in shards])
+        while True:
+            shards = [shard for shard in self.shards.values() if shard.steps or shard.missing]
+            if not shards:
+                return
+            self._try_to_fix_time()
+            messages = [self._make_message(each, KEEP, []) for each in shards]
+            yield from self._exchange(shards, messages)
+
+    def _try_to_fix_time(self) -> None:
+        """Fix the time, so that steps can see data, unless several shards still lack locks."""
+        if not self._is_time_fixed:
+            if not any(shard.missing for shard in self.shards.values()):
+                self._is_time_fixed = True
+            elif len(self.shards) == 1:
+                self._is_time_fixed = True
+                self._time = 0  # the shard takes its own, and replies with it
 
     def _advance_deferred(self, steps: list[Step]) -> None:
         """Send the deferred steps that must precede these."""
@@ -260,10 +309,13 @@ class Coordinator(Execution):
         changed = [shard for shard in shards if shard.is_changed]
         for shard in changed:
             for step in shard.steps:
-                step.kind = DEFER
+                if step.kind in (READ, WRITE):
+                    step.kind = DEFER
+                    step.may_offload = False
         decider = changed[-1] if changed else None
         if len(shards) > 1 and any(shard.missing for shard in shards):
             yield from self._lock_rest(shards, decider)
+        self._try_to_fix_time()
         others = [shard for shard in shards if shard is not decider and not shard.is_prepared]
         if others:
             yield from self._exchange(others, [self._make_vote(each, decider) for each in others])
@@ -277,7 +329,8 @@ class Coordinator(Execution):
         asked: list[_Shard] = []
         messages: Round = []
         for shard in shards:
-            if may_prepare and shard.is_changed and shard is not decider:
+            is_ready = self._is_time_fixed or not _needs_time(shard.steps)
+            if may_prepare and is_ready and shard.is_changed and shard is not decider:
                 asked.append(shard)
                 messages.append(self._make_vote(shard, decider))
             elif shard.missing:
@@ -335,17 +388,25 @@ class Coordinator(Execution):
         argv = make_request(
             self.txid, mode, shard.missing, ending, slots, ending in (PREPARE, COMMIT)
         )
+        if self._is_time_fixed and self._time:
+            add_step(argv, TIME, [b"%d" % self._time])
         if WHOLE_SHARD in shard.missing:
             add_step(argv, SLOT_COUNT, [b"%d" % self._driver.count_slots(shard.node)])
+        steps = shard.steps
+        if self._is_time_fixed or not _needs_time(steps):
+            shard.steps = []
+        else:
+            assert ending == KEEP
+            steps = []
         context: list[bytes] = []
         shard.sent = []
-        for step in shard.steps:
+        for step in steps:
             words = step.context.words if step.is_checked else step.context.unchecked_words
             if words is not context:
                 context = words
-                add_step(argv, CONTEXT, words)
+                add_step(argv, OOM_CONTEXT if step.context.allows_oom else CONTEXT, words)
             if step.may_offload:
-                add_step(argv, OFFLOAD, [step.kind, *step.argv])
+                add_step(argv, QUICK if self.is_shared else OFFLOAD, [step.kind, *step.argv])
             else:
                 add_step(argv, step.kind, step.argv)
             if step.kind == DEFER:
@@ -354,7 +415,6 @@ class Coordinator(Execution):
                 shard.sent.append(step)
         if ending == COMMIT:
             shard.sent += shard.deferred
-        shard.steps = []
         shard.missing = {}
         shard.is_open = True
         return Message(COMMITTING if ending == COMMIT else PINNED, shard.node, shard.slot, argv)
@@ -413,17 +473,26 @@ class Coordinator(Execution):
         items = split_response(wire)
         status = items[0]
         self._tokens[shard.node] = items[1]
+        if status in (DONE, REFUSED):
+            shard.is_started = True
+            if not self._is_time_fixed or not self._time:
+                self._time = max(self._time, int(items[2][1:-2]))
         if status == REFUSED:
             raise StepRefused(items[-1])
         if status != DONE:
             raise AttemptFailed(status == LOCKED)
-        at = 2
+        at = FIRST_REPLY
         for step in shard.sent:
             step.reply = items[at]
             step.origin = message.origin
             at += 1
         if message.argv[ENDING_INDEX] in (RELEASE, COMMIT):
             shard.is_open = False
+
+
+def _needs_time(steps: list[Step]) -> bool:
+    """Return whether any of these steps sees data before the commit."""
+    return any(step.kind != DEFER and step.kind != CHECK for step in steps)
 
 
 def _want(shard: _Shard, slot: int, is_exclusive: bool) -> None:

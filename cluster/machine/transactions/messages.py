@@ -13,6 +13,7 @@ of the steps in the client's protocol. After COMMIT, those of all deferred steps
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from sentrio.cluster.machine.transactions.locks import WHOLE_SHARD, Locks
@@ -33,8 +34,9 @@ COMMIT: Final = b"COMMIT"  # at that shard, its slots are that one and one of ea
 # Steps that have no reply.
 TIME: Final = b"AT"  # the transaction's time in Unix milliseconds. Without it, the node's is used
 CONTEXT: Final = b"AS"  # database and protocol of the next steps; user and password, if checked
-# The same for a script that may go on although memory is full, because it has already written.
-SCRIPT_CONTEXT: Final = b"AS_SCRIPT"
+# The same for steps that may run although memory is full, such as those of RENAME, or of a script
+# that has already written.
+OOM_CONTEXT: Final = b"AS_OOM"
 SLOT_COUNT: Final = b"SLOTS"  # how many slots the coordinator thinks the shard has
 GIVE: Final = b"GIVE"  # another shard's key for the next command, and the chunks of its FETCH
 USE: Final = b"USE"  # keys of this shard that the next command uses without naming them
@@ -58,6 +60,7 @@ DEFER: Final = b"DEFER"  # a command that is executed at the commit
 # Wraps the kind and the words of a step that changes nothing. If that is slow, a child executes it,
 # and the reply is a ticket, or the error that all children are busy (`node/engine/proxies.py`).
 OFFLOAD: Final = b"OFFLOAD"
+QUICK: Final = b"QUICK"  # the same, but no child is started: a slow step gets that error at once
 STEP_TICKET: Final = b"-DEFERRED "
 STEP_CROWDED: Final = retries.TRY_AGAIN
 
@@ -76,6 +79,8 @@ IS_ABSENT: Final = "absent"  # it has ended, or will never commit here
 IS_ELSEWHERE: Final = "elsewhere"  # the node cannot answer for that slot
 
 GRANTED: Final = b">2\r\n+granted\r\n+"  # the push message, followed by the ID and CRLF
+
+EXISTING: Final = b"?"  # stands for the value of a given key that is only overwritten
 
 # Positions in a request's arguments.
 ENDING_INDEX: Final = 6
@@ -128,6 +133,15 @@ class TransactionRequest:
     def only_locks(self) -> bool:
         """Whether it takes or releases shared locks, and does nothing else."""
         return not self.steps and self.ending in (KEEP, RELEASE) and not any(self.locks.values())
+
+
+def is_overwritten(name: bytes, flags: Sequence[str]) -> bool:
+    """Return whether a command ignores the former value of a key that has these flags.
+
+    Only the key's existence then matters, so its value does not have to move.
+    """
+    # SINTERSTORE declares that it reads its destination, too.
+    return "update" in flags and ("OW" in flags or name == b"sinterstore")
 
 
 def make_request(

@@ -35,6 +35,7 @@ from sentrio.cluster.machine.transactions.messages import (
     IS_ABSENT,
     IS_COMMITTED,
     IS_PREPARED,
+    KEEP,
     LOCKED,
     LOST,
     MORE,
@@ -239,6 +240,7 @@ class Participant:
             self._abort(part)
             return LOST
         elif part.decider >= 0:
+            part.heard = now
             return self._end_prepared(part, request, replies)
         elif request.locks:
             if not self._driver.may_lock(request.locks):
@@ -247,7 +249,10 @@ class Participant:
                 return LOCKED
         part.is_started = True
         part.heard = now
-        part.time = request.time or self._driver.read_clock()
+        if request.time:
+            part.time = request.time
+        elif request.locks or not part.time:
+            part.time = self._driver.read_clock()
         try:
             if request.steps and not self._driver.execute(part, request.steps, replies):
                 return UNAVAILABLE
@@ -310,7 +315,7 @@ class Participant:
             replies += self._commit(part, [], False, part.since)
         elif request.ending == RELEASE:
             self._abort(part)
-        else:
+        elif request.ending != KEEP or request.steps:
             return LOST
         return DONE
 
@@ -404,7 +409,7 @@ class Participant:
         questions: list[tuple[int, bytes]] = []
         for part in list(self.parts.values()):
             if part.decider >= 0:
-                if not part.link or now - part.since >= COORDINATOR_TIMEOUT_MS:
+                if not part.link or now - part.heard >= COORDINATOR_TIMEOUT_MS:
                     questions.append((part.decider, part.txid))
             elif (
                 part.is_released

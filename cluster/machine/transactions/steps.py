@@ -20,7 +20,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator
 from typing import Final
 
-from sentrio.cluster.machine.transactions.messages import ADOPT, APPLY, DEFER, EXPORT, WRITE
+from sentrio.cluster.machine.transactions.messages import ADOPT, DEFER, EXPORT, WRITE
 
 # How a message is sent.
 PINNED: Final = 0  # to its node, once. If that fails, the reply is an error
@@ -33,17 +33,29 @@ CLAIM_REPLY: Final = 7  # the same for the client's reply. Of a long one, the pl
 
 
 class StepContext:
-    """The database and protocol of steps, and the login that they are checked against."""
+    """The database and protocol of steps, and the login that they are checked against.
 
-    __slots__ = ("db", "protocol", "user", "password", "words", "unchecked_words")
+    With ``allows_oom``, they may run although memory is full.
+    """
 
-    def __init__(self, db: int, protocol: int, user: bytes, password: bytes) -> None:
+    __slots__ = ("db", "protocol", "user", "password", "allows_oom", "words", "unchecked_words")
+
+    def __init__(
+        self, db: int, protocol: int, user: bytes, password: bytes, allows_oom: bool = False
+    ) -> None:
+        self.allows_oom = allows_oom
         self.db = db
         self.protocol = protocol
         self.user = user
         self.password = password
         self.unchecked_words = [b"%d" % db, b"%d" % protocol]
         self.words = [*self.unchecked_words, user, password]
+
+    def allow_oom(self) -> StepContext:
+        """Return the same context with ``allows_oom``."""
+        if self.allows_oom:
+            return self
+        return StepContext(self.db, self.protocol, self.user, self.password, True)
 
 
 class Step:
@@ -77,7 +89,7 @@ class Step:
         self.argv = argv
         self.slots = [slot]
         self.context = context
-        self.is_write = kind in (WRITE, APPLY, EXPORT, ADOPT, DEFER)
+        self.is_write = kind in (WRITE, EXPORT, ADOPT, DEFER)
         self.is_checked = True
         self.is_global = False
         self.is_awaited = True
@@ -127,7 +139,9 @@ class Execution(ABC):
     home_slot      where steps without keys go, if no other step has chosen a shard
     read_keys      if it is a list, plans add the keys that the client reads
     is_private     the plan reads data that are not meant for the client's reply
-    may_offload    the plan is that of a single read, whose steps may be slow
+    is_shared      it has the plans of several requests, so a refused step fails them all
+    may_offload    each plan is that of a single read, whose steps may be slow
+    sources        the replies to the CHECK of scripts, by their first two words
     is_abandoned   returns whether the client no longer wants a reply
     """
 
@@ -136,7 +150,9 @@ class Execution(ABC):
         self.home_slot = 0
         self.read_keys: list[bytes] | None = None
         self.is_private = False
+        self.is_shared = False
         self.may_offload = False
+        self.sources: dict[tuple[bytes, bytes], tuple[bytes, int]] = {}
         self.is_abandoned: Callable[[], bool] = bool
         self.deferred: list[Step] = []  # not sent yet
         self._afterwards: list[Step] = []
@@ -168,7 +184,7 @@ class Execution(ABC):
         """Execute steps now, in order. They see the changes of all steps that were deferred."""
 
     def defer(self, step: Step, is_awaited: bool = True) -> None:
-        """Execute a step as late as possible: at the commit, a write needs no copy of its key.
+        """Execute a step as late as possible: at the commit, it needs no round trip of its own.
 
         One of the kind DEFER is never executed earlier.
         """

@@ -30,9 +30,9 @@ from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_ROUTE
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.protocol.resp import Reply, ReplyError, encode_request
-from sentrio.node.scripting.runner import OOM
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.replication.sync.availability import SyncState
+from sentrio.node.scripting.runner import OOM
 from sentrio.node.server.barriers import BARRIER_SLOT_LOCKS
 from sentrio.node.server.waiting import wait_for_script
 
@@ -112,7 +112,8 @@ class ShardTransactions(Component):
         self._workspace.use_link(link)
         replies: list[bytes] = []
         status = self.participant.receive(request, link.id, self._now(), replies)
-        time = request.time or self.engine.keyspace.now
+        part = self.participant.parts.get(request.txid)
+        time = 0 if part is None else part.time
         return encode_response(status, self.participant.token, time, replies)
 
     def answer(self, slot: int, txid: bytes) -> str:

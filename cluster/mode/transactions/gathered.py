@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from sentrio.cluster.machine.transactions.messages import StepRefused
+from sentrio.cluster.machine.transactions.messages import EXISTING, StepRefused, is_overwritten
 from sentrio.cluster.machine.transactions.participant import TransactionPart
 from sentrio.cluster.mode.transactions.in_place import EFFECT, EVENT, PUBLICATION, add_change
 from sentrio.cluster.mode.transactions.scratch import ScratchEngine
@@ -131,7 +131,7 @@ class GatheredCommands:
         keys = dict.fromkeys(self.used, is_write and command.flags & MODULE != 0)
         overwritten: list[bytes] = []
         for at, flags in named:
-            if "OW" in flags and "update" in flags:
+            if is_overwritten(command.name, flags):
                 overwritten.append(argv[at])
             else:
                 may_change = is_write and not (has_sources and "RO" in flags)
@@ -146,7 +146,7 @@ class GatheredCommands:
                     self._bring(db, key, scratch, may_change or key in overwritten)
             for key in overwritten:
                 if key not in keys and key not in self.given and db.peek(key) is not None:
-                    scratch.keyspace.databases[db.index].put(key, b"")  # only its existence counts
+                    _load(scratch.keyspace.databases[db.index], key, EXISTING)
         for key, fetched in self.given.items():
             if fetched:
                 _load(scratch.keyspace.databases[session.db.index], key, fetched)
@@ -189,6 +189,9 @@ def _serialize(db: Database, key: bytes, value: Value) -> bytes:
 
 
 def _load(db: Database, key: bytes, fetched: bytes) -> None:
+    if fetched == EXISTING:
+        db.put(key, b"")
+        return
     keyspace = db.keyspace
     deadline, _, payload = fetched.partition(b":")
     _store(db, key, load(keyspace.types.codecs, payload, keyspace.limits), int(deadline) or None)

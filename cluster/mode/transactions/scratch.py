@@ -1,4 +1,4 @@
-"""An engine of its own, in which commands run on keys of several shards without anyone seeing it."""
+"""An engine of its own, in which commands run unseen on the keys of several shards."""
 
 from __future__ import annotations
 

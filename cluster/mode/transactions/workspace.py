@@ -23,8 +23,9 @@ from sentrio.cluster.machine.transactions.messages import (
     FETCH,
     GIVE,
     OFFLOAD,
+    OOM_CONTEXT,
+    QUICK,
     READ,
-    SCRIPT_CONTEXT,
     USE,
     WRITE,
     StepRefused,
@@ -45,16 +46,12 @@ from sentrio.node.engine.command import Command, Group, wrong_arity
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_DISK, STAGE_MEMORY, STAGE_REPLICA
 from sentrio.node.engine.meter import OVERSIZED, is_oversized
-from sentrio.node.engine.offloading import COPY_NS, LIST_NS, offload, offload_elements
 from sentrio.node.engine.proxies import CROWDED, TICKET, is_shared
 from sentrio.node.engine.session import GATE_RESTRICTED, Session
-from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM, Database
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import OK, Error, Reply, ReplyError, encode, encode_error
-from sentrio.node.rdb.payload import dump, load
 from sentrio.node.scripting.runner import OOM
 from sentrio.node.services.clients.connection import WRONG_PASSWORD
-from sentrio.node.structures.collection import Collection, Value
 
 LOG_NAME: Final = b"sentrio-transactions"
 
@@ -82,7 +79,7 @@ class Workspace:
         self._link: Session | None = None
         self._has_child = False  # a step of the request has got one
         self._is_checked = False  # the steps are checked against the rights of the session's user
-        self._is_script = False  # they belong to a script that may go on although memory is full
+        self._allows_oom = False  # they may run although memory is full
         self._reply_limit = 0  # of each step
         self._reply_room = 0  # bytes that the replies of the request may still take
         self._logins: dict[tuple[bytes, bytes], User] = {}
@@ -109,16 +106,19 @@ class Workspace:
             for kind, words in steps:
                 if kind == DEFER:
                     self._admit(part, words)
-                    add_change(part, DEFERRED, self._session.db.index, self._session.protocol, words)
-                elif kind in (CONTEXT, SCRIPT_CONTEXT):
+                    add_change(
+                        part, DEFERRED, self._session.db.index, self._session.protocol, words
+                    )
+                elif kind in (CONTEXT, OOM_CONTEXT):
                     self._set_context(words)
-                    self._is_script = kind == SCRIPT_CONTEXT
+                    self._allows_oom = kind == OOM_CONTEXT
                 elif kind == GIVE:
                     gathered.given[words[0]] = b"".join(words[1:])
                 elif kind == USE:
                     gathered.used += words
-                elif kind == OFFLOAD:
-                    replies.append(self._encode(self._offload(part, words[0], words[1:])))
+                elif kind in (OFFLOAD, QUICK):
+                    reply = self._offload(part, words[0], words[1:], kind == OFFLOAD)
+                    replies.append(self._encode(reply))
                 else:
                     replies.append(self._encode(self._run(part, kind, words)))
         finally:
@@ -147,7 +147,9 @@ class Workspace:
             return self.gathered.export(part, session, command, argv)
         raise ValueError(f"the step {kind!r} is unknown")
 
-    def _offload(self, part: TransactionPart, kind: bytes, words: list[bytes]) -> Reply:
+    def _offload(
+        self, part: TransactionPart, kind: bytes, words: list[bytes], may_fork: bool
+    ) -> Reply:
         gathered = self.gathered
         given, used = gathered.given, gathered.used
 
@@ -162,7 +164,7 @@ class Workspace:
             return read()
         if not command.flags & commands.READONLY:
             raise ValueError(f"{command.name!r} cannot be offloaded")
-        reply = self._engine.offloading.run_step(link, self._session, command, argv, read)
+        reply = self._engine.offloading.run_step(link, self._session, command, argv, read, may_fork)
         if reply is CROWDED and self._has_child:
             return read()  # the request's own children may be all, so waiting would not help
         self._has_child |= type(reply) is Error and reply.text.startswith(TICKET)
@@ -235,11 +237,11 @@ class Workspace:
     def _admit_write(self, part: TransactionPart, command: Command, argv: list[bytes]) -> None:
         """Apply the rules of memory and disk, as to a client's command or to a script's."""
         session = self._session
-        first = STAGE_DISK if self._is_script else STAGE_MEMORY
+        first = STAGE_DISK if self._allows_oom else STAGE_MEMORY
         session.running = command  # so that no guard postpones it
         refusal = self._engine.guards.ask(first, STAGE_REPLICA, session, command, argv)
         session.running = None
-        if self._is_script and command.flags & commands.DENYOOM:
+        if self._allows_oom and command.flags & commands.DENYOOM:
             if 0 < self.max_script_bytes < part.size:
                 refusal = Error(OOM)
         if type(refusal) is Error:

@@ -1,5 +1,7 @@
 """Runs a request that needs several nodes.
 
-- :mod:`.coordination`: executes a plan atomically, and repeats it until an attempt has an outcome.
+- :mod:`.coordination`: groups the requests that need a transaction (:mod:`.job`) into batches.
+- :mod:`.batch`: executes their plans atomically, and repeats that until an attempt has an outcome.
+- :mod:`.masters`: the connections over which it does so.
 - :mod:`.collector`: collects the replies to a request that was sent to several nodes as it is.
 """

@@ -1,438 +1,180 @@
-"""Executes plans: sends their messages, and starts them again until one attempt has an outcome.
+"""Groups the requests that need a transaction into batches.
 
-All transactions share one connection to each master, on which the router logs in as itself. A node
-answers there at once, so nothing that waits for a lock delays the request that releases it.
+One batch runs at a time, and the jobs that arrive meanwhile form the next. So batches grow with the
+load, and a router's own transactions do not compete for locks. A batch that has met a fault or a
+long script holds the next one back only briefly.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Awaitable, Callable
-from functools import partial
 from typing import Final
 
-import trio
-
-from sentrio.cluster.machine.transactions.coordinator import (
-    AttemptFailed,
-    Coordinator,
-    KnownLocks,
-    OutcomeUnknown,
-)
-from sentrio.cluster.machine.transactions.messages import (
-    GRANTED,
-    LOCKED,
-    QUEUED,
-    WAIT,
-    StepRefused,
-    encode_response,
-)
-from sentrio.cluster.machine.transactions.steps import (
-    CLAIM,
-    CLAIM_REPLY,
-    COMMITTING,
-    DIRECT,
-    PINNED,
-    WATCH_CHECK,
-    YIELD,
-    Execution,
-    Message,
-    Plan,
-    Rounds,
-    StepContext,
-    pause,
-)
+from sentrio.cluster.machine.transactions.coordinator import Coordinator
+from sentrio.cluster.machine.transactions.steps import Execution, Plan
 from sentrio.cluster.router.client import Client
-from sentrio.cluster.router.upstream.dispatcher import RETRY_DELAY_NS, Dispatcher
-from sentrio.cluster.router.upstream.errors import DISCARDED, DROPPED, TIMED_OUT, UNBOUND
-from sentrio.cluster.router.upstream.identity import Identity
-from sentrio.cluster.router.upstream.node import UpstreamNode
-from sentrio.cluster.router.upstream.pool import Pool
-from sentrio.cluster.router.upstream.request import Receiver, Request, RequestGroup
-from sentrio.node.protocol import refusals
-from sentrio.node.protocol.resp import encode_error
+from sentrio.cluster.router.execution.batch import Batch, BatchDriver
+from sentrio.cluster.router.execution.job import Job
+from sentrio.cluster.router.execution.masters import Masters
+from sentrio.cluster.router.planning.planner import Planner, is_script, lock_keys
+from sentrio.cluster.router.upstream.dispatcher import Dispatcher
+from sentrio.cluster.router.upstream.errors import DROPPED
+from sentrio.cluster.router.upstream.request import Callback, Request
+from sentrio.node.engine.command import FAST, MAY_REPLICATE, READONLY, Command
 
-MAX_LOCK_WAIT_NS: Final = 2_000_000_000  # then the attempt gives up the locks that it has
-MIN_CONFLICT_TIMEOUT_NS: Final = 5_000_000_000  # even if `router-timeout` is shorter
-HEARTBEAT_AGE_NS: Final = 100_000_000  # older attempts show their nodes that the router lives
-MAX_IMMEDIATE_RETRIES: Final = 3
-MAX_FORGOTTEN: Final = 256  # transactions in one request
-FORGET: Final = [b"CLUSTER", b"TRANSACTION_FORGET"]
-INTERNAL_ERROR: Final = encode_error(refusals.COORDINATOR_FAILED)
+MAX_JOBS: Final = 1_024  # in one batch
+MAX_BATCH_BYTES: Final = 512 * 1024  # of their arguments; the last job may exceed it
+MAX_DELAY_NS: Final = 20_000_000  # for which a batch holds back the next
 
 
-class Coordination:
-    """The transactions of one router, and the driver of their coordinators.
+class Coordination(BatchDriver):
+    """The transactions of one router. ``start`` begins a task.
 
-    ``start`` begins a task.
+    ``batches`` are running. ``executed`` counts the jobs that have left a batch with a reply, and
+    ``committed`` those batches.
     """
 
     def __init__(
-        self, dispatcher: Dispatcher, start: Callable[[Callable[[], Awaitable[None]]], None]
+        self,
+        dispatcher: Dispatcher,
+        planner: Planner,
+        start: Callable[[Callable[[], Awaitable[None]]], None],
     ) -> None:
+        super().__init__(Masters(dispatcher), start)
         self.dispatcher = dispatcher
-        self.start = start
-        self.pool = dispatcher.open_pool(Identity(b"", b"", 3, 0), on_loss=self._fail_queued)
-        self.jobs: dict[Job, None] = {}
-        self.tokens: dict[object, bytes] = {}
-        self.retries = 0  # attempts that have failed
-        # Attempts that wait for locks, by ID, with the time at which they stop waiting.
-        self._queued: dict[bytes, tuple[_Delivery, int]] = {}
-        self._forgotten: dict[UpstreamNode, list[bytes]] = {}
-        self._secret = b"%024x" % dispatcher.engine.keyspace.random.getrandbits(96)
-        self._serial = 0
+        self.batches: dict[Batch, None] = {}
+        self.executed = self.committed = 0
+        self._planner = planner
+        self._queue: deque[Job] = deque()  # none of them follows an unanswered request
+        self._current: Batch | None = None  # the one that the queue waits for
+        dispatcher.distribute = self._distribute
 
-    def log_in(self, user: bytes, password: bytes) -> None:
-        """Set the router's own login for new connections."""
-        self.pool.identity = Identity(user if password else b"", password, 3, 0)
+    def count_jobs(self) -> int:
+        """Return how many jobs are running or queued."""
+        return len(self._queue) + sum([len(batch.jobs) for batch in self.batches])
 
     def submit(
         self,
         client: Client,
         make_plan: Callable[[Execution], Plan],
         on_end: Callable[[bytes], None],
-        on_chunks: Callable[[list[bytes]], None] | None = None,
     ) -> Job:
-        """Execute a client's plan, and call ``on_end`` with the encoded reply, perhaps at once.
-
-        With ``on_chunks``, steps may be offloaded, and it is called instead of ``on_end`` if the
-        reply is long.
-        """
-        job = Job(self, client, make_plan, on_end, on_chunks)
-        self.jobs[job] = None
-        job.advance()
+        """Execute a plan for a blocked client, and call ``on_end`` with the encoded reply."""
+        request = self.dispatcher.make([], client.home_slot, False, client)
+        request.receiver = Callback(on_end)
+        request.is_distributed = request.may_share = True
+        job = Job(client, request, make_plan)
+        self._enqueue(job)
         return job
 
-    def make_id(self) -> bytes:
-        """Return the ID of a new attempt."""
-        self._serial += 1
-        return b"%b%x" % (self._secret, self._serial)
-
-    # The driver of coordinators.
-
-    def find_master(self, slot: int) -> object:
-        node = self.dispatcher.owners[slot]
-        if node is None or node.is_failed or node.silent_since_ns:
-            raise AttemptFailed(False)
-        return node
-
-    def rank(self, node: object) -> str:
-        assert isinstance(node, UpstreamNode)
-        return f"{node.node_id} {node}"
-
-    def count_slots(self, node: object) -> int:
-        assert isinstance(node, UpstreamNode)
-        return self.dispatcher.owners.count(node)
-
-    def forget(self, node: object, txid: bytes) -> None:
-        assert isinstance(node, UpstreamNode)
-        ids = self._forgotten.setdefault(node, [])
-        ids.append(txid)
-        if len(ids) >= MAX_FORGOTTEN:
-            self.post(node, FORGET + self._forgotten.pop(node), None)
-
-    # Nodes.
-
-    def post(self, node: object, argv: list[bytes], receiver: Receiver | None) -> None:
-        """Send a request to a node once. If that fails, the receiver gets an error."""
-        assert isinstance(node, UpstreamNode)
-        request = self.dispatcher.make(argv, 0, True)
-        request.pinned = True
-        request.receiver = receiver
-        self.pool.open(node).post(request)
-
     def tick(self, now_ns: int) -> None:
-        """End waits that take too long, and send heartbeats."""
-        for txid, (delivery, deadline_ns) in list(self._queued.items()):
-            if now_ns > deadline_ns and self._dequeue(txid) is not None:
-                delivery.finish(encode_response(LOCKED, 0, []))
-        for job in self.jobs:
-            attempt = job.attempt
-            if attempt is not None and now_ns - job.began_ns > HEARTBEAT_AGE_NS:
-                for node in attempt.list_open_nodes():
-                    assert isinstance(node, UpstreamNode)
-                    self._forgotten.setdefault(node, [])
-        forgotten, self._forgotten = self._forgotten, {}
-        for master, ids in forgotten.items():
-            self.post(master, FORGET + ids, None)
+        """Keep long transactions alive, end waits for locks, and start a batch that is overdue."""
+        for batch in self.batches:
+            batch.tick(now_ns)
+        self.masters.tick(now_ns)
         self.dispatcher.flush()
 
-    # Waiting for locks.
+    # Jobs.
 
-    def enqueue(self, delivery: _Delivery) -> None:
-        """Send a request again when its node has granted its locks."""
-        deadline_ns = self.dispatcher.engine.ended_ns + MAX_LOCK_WAIT_NS
-        self._queued[delivery.message.argv[2]] = (delivery, deadline_ns)
-        self.pool.on_push = self._grant  # only meanwhile, since the watchdog probes such pools
+    def _distribute(self, request: Request) -> None:
+        self._enqueue(self._make_job(request))
 
-    def _dequeue(self, txid: bytes) -> _Delivery | None:
-        found = self._queued.pop(txid, None)
-        if not self._queued:
-            self.pool.on_push = None
-        return None if found is None else found[0]
+    def _make_job(self, request: Request) -> Job:
+        client = request.sender
+        assert isinstance(client, Client)
+        if request.make_plan is not None:
+            return Job(client, request, request.make_plan)
+        command = self.dispatcher.engine.table.find(request.argv)
+        assert type(command) is Command
+        job = Job(client, request, self._planner.bind(command, request.argv))
+        if command.flags & READONLY and not command.flags & MAY_REPLICATE:
+            job.is_read = not is_script(command) and len(command.spec.keys) > 0
+            job.may_be_slow = job.is_read and not command.flags & FAST
+        return job
 
-    def _grant(self, wire: bytes) -> None:
-        delivery = self._dequeue(wire[len(GRANTED) : -2])
-        if delivery is not None:
-            self.post(delivery.message.node, delivery.message.argv, delivery)
+    def lock_in_advance(self, attempt: Coordinator, job: Job) -> None:
+        request = job.request
+        for argv in [request.argv] if request.group is None else request.group.requests:
+            command = self.dispatcher.engine.table.find(argv) if argv else None
+            if type(command) is Command:
+                lock_keys(attempt, command, argv)
 
-    def _fail_queued(self, node: UpstreamNode) -> None:
-        for txid, (delivery, _) in list(self._queued.items()):
-            if delivery.message.node is node and self._dequeue(txid) is not None:
-                delivery.finish(UNBOUND)
+    def _enqueue(self, job: Job) -> None:
+        if job.request.may_share:
+            self._queue.append(job)
+            self.dispatcher.before_flush = self._start_next
+        else:
+            self._start(Batch(self, [job]))
 
+    # Batches.
 
-class Job:
-    """One request of a client, with its attempts."""
+    def _start(self, batch: Batch) -> None:
+        self.batches[batch] = None
+        batch.advance()
 
-    def __init__(
-        self,
-        coordination: Coordination,
-        client: Client,
-        make_plan: Callable[[Execution], Plan],
-        on_end: Callable[[bytes], None],
-        on_chunks: Callable[[list[bytes]], None] | None,
-    ) -> None:
-        self.coordination = coordination
-        self.attempt: Coordinator | None = None
-        self.began_ns = coordination.dispatcher.engine.ended_ns  # of the attempt
-        self.is_cancelled = False
-        self.missing = 0  # replies of the current round
-        self.chunks: list[bytes] = []  # of a long reply that has been claimed
-        self._client = client
-        self._make_plan = make_plan
-        self._on_end = on_end
-        self._on_chunks = on_chunks
-        session = client.session
-        self._context = StepContext(
-            session.db.index, session.protocol, client.user, client.password
-        )
-        client.caching_request = []
-        self._pool = client.pool  # for direct messages, even if the client disconnects
-        self._pool.ref_count += 1
-        self._writes: list[Request] = []  # those of the attempt that may have changed something
-        self._reply = INTERNAL_ERROR
-        self._rounds = self._run()
-
-    def advance(self) -> None:
-        """Continue until replies are missing, or the request has ended."""
-        dispatcher = self.coordination.dispatcher
-        while not self.missing:
-            try:
-                messages = next(self._rounds, None)
-            except Exception:
-                dispatcher.report_bug()
-                self._abort()
-                messages = None
-            if messages is None:
-                self._end()
+    def _start_next(self) -> None:
+        """Start a batch, unless the current one is still young. The router is about to flush."""
+        now_ns = self.dispatcher.engine.ended_ns
+        while self._queue:
+            current = self._current
+            if current is not None and now_ns - current.created_ns < MAX_DELAY_NS:
                 return
-            self.missing = len(messages) + 1
-            for message in messages:
-                self._send(message)
-            self.missing -= 1
+            jobs = self._take_jobs()
+            if len(jobs) == 1 and not jobs[0].request.is_distributed:
+                jobs[0].request.may_share = False  # nothing has joined it, so its node is faster
+                jobs[0].client.proceed(jobs[0].request)
+            elif jobs:
+                self._current = Batch(self, jobs)
+                self._start(self._current)
+        self.dispatcher.before_flush = None
 
-    def cancel(self) -> bool:
-        """Prevent the first write. Return True if there is none. Otherwise the reply will tell."""
-        self.is_cancelled = True
-        if len(self._writes) == 1:
-            self._writes[0].pinned = True  # so that it is not sent again
-        return not self._writes
+    def _take_jobs(self) -> list[Job]:
+        """Remove the jobs of the next batch from the queue, with the pipelines behind them.
 
-    def admit(self, size: int) -> bool:
-        """Return whether a node's reply of ``size`` bytes is within the client's limit."""
-        return (self.attempt is not None and self.attempt.is_private) or self._client.admit(size)
+        A read that may be slow shares a batch only with other reads, because a node can refuse it
+        only before the commit. Other reads join writes only in a pipeline.
+        """
+        queue = self._queue
+        is_read = queue[0].is_read
+        jobs: list[Job] = []
+        skipped: list[Job] = []
+        size = 0
+        while queue and len(jobs) < MAX_JOBS and size < MAX_BATCH_BYTES:
+            job = queue.popleft()
+            if job.is_cancelled:
+                job.finish(DROPPED)
+                continue
+            if job.is_read != is_read:
+                skipped.append(job)
+                continue
+            while True:
+                jobs.append(job)
+                size += job.measure()
+                later = job.request.later
+                if later is None or not later.may_share:
+                    break
+                follower = self._make_job(later)
+                if not follower.is_read if is_read else follower.may_be_slow:
+                    break
+                if len(jobs) >= MAX_JOBS or size >= MAX_BATCH_BYTES:
+                    break
+                job.request.later = None
+                job = follower
+        queue.extendleft(reversed(skipped))
+        return jobs
 
-    def _end(self) -> None:
-        del self.coordination.jobs[self]
-        self._pool.ref_count -= 1
-        if self._pool.close_requested:
-            self.coordination.dispatcher.close_pool(self._pool)
-        if self._on_chunks is not None and self.chunks and self._reply is self.chunks[0]:
-            self._on_chunks(self.chunks)
-        else:
-            self._on_end(self._reply)
-        attempt, tracker = self.attempt, self._client.tracker
-        # The attempt and the receivers refer back to the job, and the cycles would keep it alive.
-        self.attempt = None
-        for request in self._writes:
-            request.receiver = None
-        if tracker is not None and attempt is not None and attempt.read_keys:
-            tracker.invalidate_keys(attempt.read_keys)  # no node tracks what a transaction reads
-
-    # Attempts.
-
-    def _run(self) -> Rounds:
-        coordination = self.coordination
-        dispatcher = coordination.dispatcher
-        engine = dispatcher.engine
-        first_ns = self.began_ns
-        known = KnownLocks()
-        conflicts = 0
-        while True:
-            self.began_ns = engine.ended_ns
-            attempt = self.attempt = self._make_attempt(known)
-            try:
-                if conflicts:
-                    yield from attempt.wait_for_locks()
-                finish = yield from self._make_plan(attempt)
-                if self.is_cancelled:
-                    raise StepRefused(DROPPED)
-                yield from attempt.finish()
-                self._reply = finish()
-                return
-            except Exception as error:
-                failure = error
-            self._abort()
-            if isinstance(failure, StepRefused | OutcomeUnknown):
-                self._reply = failure.wire
-                return
-            if not isinstance(failure, AttemptFailed):
-                raise failure
-            self._writes = []
-            coordination.retries += 1
-            conflicts += failure.is_conflict
-            if not failure.is_conflict or conflicts > MAX_IMMEDIATE_RETRIES:
-                dispatcher.refresh_soon()
-                yield pause(RETRY_DELAY_NS)
-            error_reply = self._check_retry(failure.is_conflict, engine.ended_ns - first_ns)
-            if error_reply:
-                self._reply = error_reply
-                return
-
-    def _make_attempt(self, known: KnownLocks) -> Coordinator:
-        coordination = self.coordination
-        txid = coordination.make_id()
-        attempt = Coordinator(self._context, coordination, txid, known, coordination.tokens)
-        attempt.may_offload = self._on_chunks is not None
-        if self._client.tracker is not None:
-            attempt.read_keys = []
-        attempt.home_slot = coordination.dispatcher.find_live_slot(self._client.home_slot)
-        attempt.is_abandoned = self._is_abandoned
-        return attempt
-
-    def _is_abandoned(self) -> bool:
-        return self.is_cancelled or self._client.session.killed
-
-    def _check_retry(self, is_conflict: bool, waited_ns: int) -> bytes:
-        """Return the error that ends the request after a failed attempt, or b""."""
-        dispatcher = self.coordination.dispatcher
-        connection = self._client.connection
-        if self.is_cancelled:
-            return DROPPED
-        if is_conflict:
-            return (
-                TIMED_OUT
-                if waited_ns > max(dispatcher.timeout_ns, MIN_CONFLICT_TIMEOUT_NS)
-                else b""
-            )
-        if dispatcher.refusal:
-            return dispatcher.refusal
-        if (connection.input_ended or connection.closed) and waited_ns > HEARTBEAT_AGE_NS:
-            # The client has probably timed out, and sends the request again.
-            self._client.session.closing = True
-            return DROPPED
-        return TIMED_OUT if waited_ns > dispatcher.timeout_ns else b""
-
-    def _abort(self) -> None:
-        if self.attempt is not None:
-            for message in self.attempt.abort():
-                self.coordination.post(message.node, message.argv, None)
-
-    # Messages.
-
-    def _send(self, message: Message) -> None:
-        coordination = self.coordination
-        dispatcher = coordination.dispatcher
-        delivery = _Delivery(self, message)
-        if message.delivery == PINNED:
-            coordination.post(message.node, message.argv, delivery)
-        elif self.is_cancelled and not self._writes and message.delivery in (COMMITTING, DIRECT):
-            delivery.finish(DROPPED)
-        elif message.delivery == COMMITTING:
-            request = dispatcher.make(message.argv, message.slot, False)
-            request.receiver = delivery
-            self._writes.append(request)
-            dispatcher.send(coordination.pool, request)
-        elif message.delivery == YIELD:
-            coordination.start(partial(_continue_later, delivery))
-        elif message.delivery in (CLAIM, CLAIM_REPLY):
-            self._claim(delivery)
-        else:
-            self._send_directly(delivery)
-
-    def _claim(self, delivery: _Delivery) -> None:
-        coordination, message = self.coordination, delivery.message
-        assert isinstance(message.node, UpstreamNode)
-        # Only the reply counts towards the client's limit.
-        sender = self._client if message.delivery == CLAIM_REPLY else None
-        request = coordination.dispatcher.make([], message.slot, True, sender)
-        request.pinned = True
-        request.receiver = delivery
-        upstream = coordination.pool.open(message.node)
-        coordination.dispatcher.claim(upstream, request, message.argv[0], [])
-
-    def _send_directly(self, delivery: _Delivery) -> None:
-        dispatcher = self.coordination.dispatcher
-        message = delivery.message
-        request = dispatcher.make(
-            message.argv, message.slot, message.delivery != DIRECT, self._client
-        )
-        request.receiver = delivery
-        if message.delivery == DIRECT:
-            self._writes.append(request)
-        pool: Pool = self._pool
-        context = message.context
-        if message.delivery == WATCH_CHECK:
-            request.group = RequestGroup([[b"MULTI"], [b"EXEC"]], False)
-            request.pinned = True
-        else:
-            assert context is not None
-            if (context.db, context.protocol) != (pool.identity.db, pool.identity.protocol):
-                identity = Identity(context.user, context.password, context.protocol, context.db)
-                pool = dispatcher.find_pool(identity)
-        dispatcher.send(pool, request)
-
-
-class _Delivery(Receiver):
-    """Takes the reply to a message."""
-
-    def __init__(self, job: Job, message: Message) -> None:
-        self.job = job
-        self.message = message
-
-    def take(self, request: Request, wire: bytes) -> None:
-        coordination = self.job.coordination
-        message = self.message
-        message.origin = coordination.dispatcher.origin.run_id
-        if wire == DISCARDED:  # the client has been disconnected, and the status is unknown
-            self.job.is_cancelled = True
-            wire = UNBOUND
-        if message.delivery == PINNED and message.argv[3] == WAIT and wire.startswith(QUEUED, 4):
-            coordination.enqueue(self)
-        else:
-            self.finish(wire)
-
-    def take_chunks(self, request: Request, chunks: list[bytes]) -> None:
-        if self.message.delivery == CLAIM_REPLY:
-            self.job.chunks = chunks
-            self.take(request, chunks[0])
-        else:
-            self.take(request, b"".join(chunks))
-
-    def admit(self, size: int) -> bool:
-        return self.job.admit(size)
-
-    def finish(self, wire: bytes) -> None:
-        self.message.reply = wire
-        job = self.job
-        job.missing -= 1
-        if not job.missing:
-            job.advance()
-
-
-async def _continue_later(delivery: _Delivery) -> None:
-    await trio.sleep(delivery.message.delay_ns / 1e9)
-    dispatcher = delivery.job.coordination.dispatcher
-    dispatcher.engine.refresh()
-    delivery.finish(b"")
-    dispatcher.flush()  # no batch of the hub is running, which would do it
+    def end(self, batch: Batch, unexecuted: list[Job]) -> None:
+        del self.batches[batch]
+        if self._current is batch:
+            self._current = None
+        executed = len(batch.jobs) - len(unexecuted)
+        self.executed += executed
+        self.committed += executed > 0
+        for job in unexecuted:
+            request = job.request
+            request.may_share = executed > 0
+            if request.is_distributed and request.find_earlier() is None:
+                self._enqueue(job)
+            else:
+                job.client.proceed(request)

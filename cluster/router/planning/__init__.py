@@ -3,9 +3,8 @@
 A request with keys in several slots becomes a *plan*
 (:mod:`sentrio.cluster.machine.transactions.steps`), which :mod:`..execution` runs.
 
-- :mod:`.planner`: the plans of all commands, among them those of :mod:`.keys`, :mod:`.elements`
-  and :mod:`.scripts`.
-- :mod:`.script_keys`: guesses whether a script computes the names of keys.
+- :mod:`.planner`: the plans of all commands, among them those of :mod:`.keys`, :mod:`.gathering`,
+  :mod:`.elements` and :mod:`.scripts`.
 - :mod:`.broadcasts`: the nodes of a request for all masters.
 - :mod:`.cursors`: keeps scans complete across failovers and slot migrations.
 - :mod:`.merging`: makes one reply of those of several nodes.

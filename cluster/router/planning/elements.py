@@ -1,7 +1,7 @@
 """Plans for commands that take a few elements from collections, such as LMOVE and BLPOP.
 
-On copies (:mod:`.keys`), they would take time in proportion to the collections. Here they become
-reads and single-key writes, which take as long as the command does on one server.
+With whole values (:mod:`.gathering`), they would take time in proportion to the collections. Here
+they become reads and single-key writes, which take as long as the command does on one server.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ from sentrio.cluster.machine.transactions.steps import (
     StepContext,
     reply_with,
 )
-from sentrio.cluster.router.planning import keys
+from sentrio.cluster.router.planning import gathering, keys
 from sentrio.cluster.router.planning.broadcasts import Broadcasts
 from sentrio.cluster.router.planning.cursors import SCANS, ScanStep
 from sentrio.cluster.router.planning.elements import ELEMENT_PLANS, has_total_limit
@@ -24,6 +24,7 @@ from sentrio.node.engine import command as commands
 from sentrio.node.engine.command import Command
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.slots import key_slot
+from sentrio.node.services.keys.sort import find_patterns
 
 FLUSHES: Final = (b"flushall", b"flushdb")
 # Commands that see all keys of a shard. BGSAVE does so at one instant for all, if these are locked.
@@ -48,6 +49,8 @@ def is_setting(command: Command) -> bool:
 
 def find_positions(command: Command, argv: list[bytes]) -> list[int]:
     """Return the positions of a request's keys. A malformed one has none: a node refuses it."""
+    if 0 < command.only_key < len(argv):
+        return [command.only_key]
     try:
         return command.key_positions(argv)
     except ValueError:
@@ -56,15 +59,20 @@ def find_positions(command: Command, argv: list[bytes]) -> list[int]:
 
 def lock_keys(execution: Execution, command: Command, argv: list[bytes]) -> list[int]:
     """Lock the slots of a request's keys, and return the keys' positions."""
+    is_read = command.flags & commands.READONLY != 0 and not _may_write(command)
+    if is_read or command.only_key or is_script(command):
+        positions = find_positions(command, argv)
+        for at in positions:
+            execution.lock(key_slot(argv[at]), not is_read)
+        return positions
     try:
         found = command.keys_with_flags(argv)
     except ValueError:
         return []
-    is_read = command.flags & commands.READONLY != 0 and not _may_write(command)
     # XREADGROUP declares that it only reads its keys.
-    has_sources = not is_read and not all("RO" in flags for _, flags in found)
+    has_sources = not all("RO" in flags for _, flags in found)
     for at, flags in found:
-        execution.lock(key_slot(argv[at]), not is_read and not (has_sources and "RO" in flags))
+        execution.lock(key_slot(argv[at]), not (has_sources and "RO" in flags))
     return [at for at, _ in found]
 
 
@@ -86,6 +94,10 @@ class Planner:
         self._broadcasts = broadcasts
         self._plan_script = plan_script
 
+    def bind(self, command: Command, argv: list[bytes]) -> Callable[[Execution], Plan]:
+        """Return the function that makes a command's plan for each attempt."""
+        return lambda execution: self.plan(execution, command, argv)
+
     def plan(self, execution: Execution, command: Command, argv: list[bytes]) -> Plan:
         """Return the plan of any command that does not concern the client's connection."""
         if is_script(command):
@@ -96,6 +108,10 @@ class Planner:
         positions = lock_keys(execution, command, argv)
         if execution.read_keys is not None and command.flags & commands.READONLY:
             execution.read_keys += [argv[at] for at in positions]
+        if command.only_key and positions and command.name not in SCANS:
+            return _defer(execution, command, argv, key_slot(argv[command.only_key]))
+        if command.flags & commands.MODULE and command.flags & commands.TOUCHES_ARBITRARY_KEYS:
+            return (yield from gathering.plan_undeclared(execution, command, argv))
         if command.name == b"scan" or command.name in FLUSHES or command.name in LISTINGS:
             if self._dispatcher.list_importers():  # steps find a master by its slots
                 raise AttemptFailed(False)
@@ -108,13 +124,19 @@ class Planner:
             yield from execution.run([execution.make(CHECK, argv, slot)])
         if not positions:
             return self._plan_keyless(execution, command, argv)
-        patterns = keys.find_sort_patterns(command, argv)
+        patterns = find_patterns(argv) if command.name in (b"sort", b"sort_ro") else []
         if patterns:
-            return (yield from keys.plan_sort(execution, command, argv, patterns))
+            return (yield from gathering.plan_sort(execution, command, argv, patterns))
         slot = key_slot(argv[positions[0]])
         if all(key_slot(argv[at]) == slot for at in positions[1:]):
-            return _defer(execution, WRITE if _may_write(command) else READ, argv, slot)
-        return (yield from _plan_slots(execution, command, argv, positions))
+            return _defer(execution, command, argv, slot)
+        context = execution.context
+        if command.flags & commands.WRITE and not command.flags & commands.DENYOOM:
+            execution.context = context.allow_oom()  # SMOVE runs where its SADD would not
+        try:
+            return (yield from _plan_slots(execution, command, argv, positions))
+        finally:
+            execution.context = context
 
     def _scan(self, execution: Execution, command: Command, argv: list[bytes]) -> Finish:
         scan = ScanStep(self._dispatcher, command, argv)
@@ -127,7 +149,7 @@ class Planner:
 
     def _plan_keyless(self, execution: Execution, command: Command, argv: list[bytes]) -> Finish:
         if command.name == b"select":
-            return self._select(execution, argv)
+            return self._select(execution, command, argv)
         is_global = command.name in FLUSHES or command.name in LISTINGS
         slots = [key_slot(argv[1]) if command.name == b"spublish" else execution.find_any_slot()]
         merge: Merge = take_first
@@ -135,7 +157,10 @@ class Planner:
             parts, merge = self._broadcasts.fan_out(command, argv)
             slots = [slot for slot, _ in parts] or slots
         is_write = _may_write(command)
-        steps = [execution.make(DEFER if is_write else READ, argv, slot) for slot in slots]
+        kind = READ
+        if is_write:
+            kind = WRITE if command.flags & commands.PUBSUB else DEFER  # a message can be held back
+        steps = [execution.make(kind, argv, slot) for slot in slots]
         for step in steps:
             # Passwords must not reach the log of a prepared transaction.
             if is_setting(command):
@@ -150,18 +175,21 @@ class Planner:
             execution.defer(step)
         return keys.merge_replies(steps, merge)
 
-    def _select(self, execution: Execution, argv: list[bytes]) -> Finish:
+    def _select(self, execution: Execution, command: Command, argv: list[bytes]) -> Finish:
         """Let a node reply, and use the database for the next steps if it can exist."""
-        finish = _defer(execution, READ, argv, execution.find_any_slot())
+        finish = _defer(execution, command, argv, execution.find_any_slot())
         index = parse_integer(argv[1])
         if index is not None and 0 <= index < len(self._dispatcher.engine.keyspace.databases):
             old = execution.context
-            execution.context = StepContext(index, old.protocol, old.user, old.password)
+            execution.context = StepContext(
+                index, old.protocol, old.user, old.password, old.allows_oom
+            )
         return finish
 
 
-def _defer(execution: Execution, kind: bytes, argv: list[bytes], slot: int) -> Finish:
-    step = execution.make(kind, argv, slot)
+def _defer(execution: Execution, command: Command, argv: list[bytes], slot: int) -> Finish:
+    step = execution.make(WRITE if _may_write(command) else READ, argv, slot)
+    step.may_offload = execution.may_offload and not command.flags & commands.FAST
     execution.defer(step)
     return lambda: step.reply
 
@@ -185,4 +213,4 @@ def _plan_slots(
     plan = ELEMENT_PLANS.get(command.name)
     if plan is not None and not has_total_limit(command, argv, positions):
         return (yield from plan(execution, command, argv, positions))
-    return (yield from keys.plan_on_copies(execution, command, argv, []))
+    return (yield from gathering.plan_at_one_shard(execution, command, argv, []))

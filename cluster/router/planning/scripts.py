@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 import greenlet
 
 from sentrio.cluster.machine.transactions.coordinator import AttemptFailed
-from sentrio.cluster.machine.transactions.messages import CHECK, DEFER, READ, StepRefused
+from sentrio.cluster.machine.transactions.messages import CHECK, StepRefused
 from sentrio.cluster.machine.transactions.steps import (
     Execution,
     Plan,
@@ -22,7 +22,7 @@ from sentrio.cluster.machine.transactions.steps import (
     pause,
     reply_with,
 )
-from sentrio.cluster.router.encoded import read_items, read_text
+from sentrio.cluster.router.encoded import read_items, read_number, read_text
 from sentrio.cluster.router.planning.broadcasts import Broadcasts
 from sentrio.cluster.router.planning.planner import (
     FLUSHES,
@@ -33,17 +33,18 @@ from sentrio.cluster.router.planning.planner import (
 )
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.node.engine.arguments import script_key_count
-from sentrio.node.engine.command import MAY_REPLICATE, NOSCRIPT, READONLY, WRITE, Command
+from sentrio.node.engine.command import MAY_REPLICATE, NOSCRIPT, PUBSUB, READONLY, WRITE, Command
 from sentrio.node.lua.conversion import CompileError, Value, make_error, make_value
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import Encoded, Error, ReplyError, Status, encode, encode_error
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.scripting.api import TARGETS, Api
-from sentrio.node.scripting.flags import NO_WRITES, parse_script_shebang
+from sentrio.node.scripting.flags import ALLOW_OOM, NO_WRITES, parse_script_shebang
 from sentrio.node.scripting.libraries import LibraryCompiler
 from sentrio.node.scripting.runner import Runner, Script, ScriptRun, explain_failure
-from sentrio.node.scripting.scripts import MIN_MEMORY_LIMIT_BYTES, NO_SCRIPT
+from sentrio.node.scripting.scripts import MIN_MEMORY_LIMIT_BYTES
+from sentrio.node.scripting.shard_view import ALL_KEYS_COMMANDS
 
 if TYPE_CHECKING:
     from sentrio.node.engine.engine import Engine
@@ -51,15 +52,19 @@ if TYPE_CHECKING:
     from sentrio.node.lua.interpreter import Interpreter
 
 TIME_SLICE_NS: Final = 5_000_000  # for which Lua runs before the router does other work
-MAX_SCRIPT_NS: Final = 5_000_000_000  # for which a script may hold locks
 MAX_RUNNING: Final = 64  # scripts at once, each with an interpreter
 MAX_IDLE_RUNNERS: Final = 16
 MAX_COMPILED: Final = 1_000  # scripts and libraries in one runner
 # Limits of the texts for EVALSHA. The nodes have them, too.
 MAX_CACHED_SCRIPTS: Final = 1_000
 MAX_CACHED_SCRIPT_BYTES: Final = 32 * 1024 * 1024
+# After a script has used another shard, it must stay on its own for this many runs before a node
+# gets it again. A wrong choice costs time, but changes no result.
+LOCAL_RUNS: Final = 8
+MAX_REMEMBERED: Final = 10_000  # scripts for which that is counted
 STATUS: Final = 43  # +
 DENIED: Final = b"-NOPERM "
+OUT_OF_MEMORY: Final = b"-OOM "
 NOT_READ_ONLY: Final = b"ERR Can not execute a script with write flag using *_ro command."
 
 Call = tuple[Command, list[bytes], bool]
@@ -189,7 +194,9 @@ class ScriptPlans:
     def __init__(self, dispatcher: Dispatcher, broadcasts: Broadcasts) -> None:
         self.planner = Planner(dispatcher, broadcasts, self.plan)
         self.on_call: Callable[[Session, int, list[bytes]], None] | None = None
+        self._dispatcher = dispatcher
         self._engine = dispatcher.engine
+        self._missing_runs: dict[int, int] = {}  # of LOCAL_RUNS, by `_identify`
         self._idle: list[ScriptRunner] = []
         self._running: dict[ScriptRunner, None] = {}
         self._texts: dict[bytes, bytes] = {}  # by digest
@@ -229,6 +236,20 @@ class ScriptPlans:
                 found = True
         return found
 
+    # Where scripts run.
+
+    def has_used_other_shards(self, argv: list[bytes]) -> bool:
+        """Return whether a script has recently needed more than the shard of its declared keys."""
+        return len(self._missing_runs) > 0 and _identify(argv) in self._missing_runs
+
+    def _note_run(self, argv: list[bytes], is_local: bool) -> None:
+        script = _identify(argv)
+        missing = self._missing_runs.pop(script, 0) - 1 if is_local else LOCAL_RUNS
+        if len(self._missing_runs) >= MAX_REMEMBERED:
+            self._missing_runs = {}
+        if missing > 0:
+            self._missing_runs[script] = missing
+
     # Plans.
 
     def plan(self, execution: Execution, command: Command, argv: list[bytes]) -> Plan:
@@ -237,29 +258,43 @@ class ScriptPlans:
         slot = key_slot(argv[positions[0]]) if positions else execution.find_any_slot()
         is_function = command.name.startswith(b"fcall")
         try:
-            text = yield from self._find_text(execution, command, argv[: 3 + len(positions)], slot)
+            source = execution.sources.get((command.name, argv[1]))
+            if source is None:
+                source = yield from self._check(
+                    execution, command, argv[: 3 + len(positions)], slot
+                )
+                execution.sources[command.name, argv[1]] = source
             if is_function:
                 count = script_key_count(argv, b"ERR Bad number of keys provided")
             else:
                 count = script_key_count(argv)
         except ReplyError as error:
             return reply_with(encode_error(error.text))
-        # The script would take a denial of an earlier command in MULTI for one of its own.
-        yield from execution.run_awaited()
+        if not execution.is_shared:
+            # The script would take a denial of an earlier command in MULTI for one of its own.
+            yield from execution.run_awaited()
         if len(self._running) >= MAX_RUNNING:
             raise AttemptFailed(False)
         runner = self._idle.pop() if self._idle else ScriptRunner(self._engine)
         self._running[runner] = None
         context = execution.context
         try:
-            script = runner.compile(text, argv[1] if is_function else b"")
+            runner.memory_limit = source[1]
+            script = runner.compile(source[0], argv[1] if is_function else b"")
+            if (script.flags or 0) & ALLOW_OOM:
+                execution.context = context.allow_oom()
             is_read_only = bool((script.flags or 0) & NO_WRITES)
             if command.flags & READONLY and script.flags is not None and not is_read_only:
                 raise ReplyError(NOT_READ_ONLY)
             is_read_only = is_read_only or bool(command.flags & READONLY)
             run = ScriptRun(script, argv, runner.client, is_read_only, False)
             runner.begin(run, count, context.protocol)
-            yield from self._serve(execution, runner, run)
+            slots = yield from self._serve(execution, runner, run)
+            owners = self._dispatcher.owners
+            home = owners[slot if positions else execution.home_slot]
+            if all(owners[key_slot(argv[at])] is home for at in positions):
+                is_local = all(each >= 0 and owners[each] is home for each in slots)
+                self._note_run(argv, is_local or self._dispatcher.has_one_shard)
             return reply_with(runner.result)
         except ReplyError as error:
             return reply_with(encode_error(error.text))
@@ -270,83 +305,97 @@ class ScriptPlans:
             if len(self._idle) < MAX_IDLE_RUNNERS:
                 self._idle.append(runner)
 
-    def _find_text(
+    def _check(
         self, execution: Execution, command: Command, argv: list[bytes], slot: int
-    ) -> Generator[Round, None, bytes]:
-        """Return the text to run, once a node has checked the user's rights. Raises ReplyError."""
-        is_digest = command.name.startswith(b"evalsha")
+    ) -> Generator[Round, None, tuple[bytes, int]]:
+        """Return the text to run and its memory limit, if a node accepts it. Raises ReplyError."""
         check = execution.make(CHECK, argv, slot)
         yield from execution.run([check])
-        reply = check.reply
-        if reply[0] == ERROR and not reply.startswith(b"-NOSCRIPT "):
-            raise ReplyError(reply[1:-2])
-        if command.name.startswith(b"fcall"):
-            return read_text(reply)
-        text = self.recall(argv[1]) if is_digest else argv[1]
-        if not text and is_digest:
-            if check.reply[0] == ERROR:
-                raise ReplyError(NO_SCRIPT)
-            text = read_text(check.reply)
-        self.remember(text)
-        return text
+        if check.reply.startswith(b"-NOSCRIPT ") and self.recall(argv[1]):
+            check = execution.make(CHECK, [b"EVAL", self.recall(argv[1]), b"0"], slot, False)
+            yield from execution.run([check])
+        if check.reply[0] == ERROR:
+            raise ReplyError(check.reply[1:-2])
+        text, limit = read_items(check.reply)
+        text = read_text(text)
+        if command.name in (b"eval", b"eval_ro"):
+            self.remember(text)
+        return text, read_number(limit)
 
     def _serve(
         self, execution: Execution, runner: ScriptRunner, run: ScriptRun
-    ) -> Generator[Round, None, None]:
-        """Execute the calls of a script until it ends."""
-        deadline_ns = self._engine.clock.monotonic_ns() + MAX_SCRIPT_NS
+    ) -> Generator[Round, None, set[int]]:
+        """Execute the calls of a script until it ends. Return their slots, with -1 for all."""
+        slots: set[int] = set()
         call = runner.resume(b"")
         while runner.run is not None:
             reply = b""
             if call is None:
                 yield pause()
             else:
+                command, argv, is_executed = call
                 old = execution.context
-                if self.on_call is not None and call[2]:
-                    self.on_call(runner.client, old.db, call[1])
-                if old.protocol != runner.client.protocol:
-                    protocol = runner.client.protocol
-                    execution.context = StepContext(old.db, protocol, old.user, old.password)
+                if self.on_call is not None and is_executed:
+                    self.on_call(runner.client, old.db, argv)
+                protocol = runner.client.protocol
+                if old.protocol != protocol:
+                    execution.context = StepContext(
+                        old.db, protocol, old.user, old.password, old.allows_oom
+                    )
+                positions = find_positions(command, argv)
+                for at in positions:
+                    slots.add(key_slot(argv[at]))
+                if command.name in ALL_KEYS_COMMANDS:
+                    slots.add(-1)
+                # Otherwise a part of this command, or of an earlier one, may be what is refused.
+                is_alone = len(positions) == 1 and not execution.deferred
                 try:
-                    reply = yield from self._call(execution, call[0], call[1], call[2])
+                    reply = yield from self._call(execution, command, argv, positions, is_executed)
+                    if is_executed and command.flags & WRITE:
+                        execution.context = execution.context.allow_oom()
                 except StepRefused as refusal:
-                    if not refusal.wire.startswith(DENIED):
-                        raise
                     reply = refusal.wire
-            if self._engine.ended_ns > deadline_ns:
-                runner.end(refusals.SCRIPT_TOO_SLOW)
+                    is_clean = is_alone and reply.startswith(OUT_OF_MEMORY)
+                    if execution.is_shared or not (is_clean or reply.startswith(DENIED)):
+                        raise
             if execution.is_abandoned():
                 runner.end(refusals.SCRIPT_ABORTED)
             if run.stop:
                 raise StepRefused(encode_error(run.stop))
             call = runner.resume(reply)
+        return slots
 
     def _call(
-        self, execution: Execution, command: Command, argv: list[bytes], is_executed: bool
+        self,
+        execution: Execution,
+        command: Command,
+        argv: list[bytes],
+        positions: list[int],
+        is_executed: bool,
     ) -> Generator[Round, None, bytes]:
-        """Return the reply to a script's command."""
-        positions = find_positions(command, argv)
-        is_late = command.name in FLUSHES or command.name in (b"publish", b"spublish")
-        slot = key_slot(argv[positions[0]]) if positions else execution.find_any_slot()
-        check = execution.make(CHECK, argv, slot)
-        if len(positions) != 1 or not is_executed:
+        """Return the reply to a script's command, whose keys are at ``positions``."""
+        foreseen = b""
+        if not is_executed or (len(positions) != 1 and not command.flags & PUBSUB):
             # The script may go on after a denial, so no part of the command may have run then.
+            slot = key_slot(argv[positions[0]]) if positions else execution.find_any_slot()
+            check = execution.make(CHECK, argv, slot)
             yield from execution.run([check])
-            if not is_executed or (is_late and check.reply.startswith(b"-")):
-                return check.reply
-        if is_late and command.name not in FLUSHES:
-            name = b"NUMSUB" if command.name == b"publish" else b"SHARDNUMSUB"
-            slot = slot if command.name == b"publish" else key_slot(argv[1])
-            count = execution.make(READ, [b"PUBSUB", name, argv[1]], slot, False)
-            yield from execution.run([count])
-            check.reply = read_items(count.reply)[1]
+            foreseen = check.reply
+            if not is_executed or (command.name in FLUSHES and foreseen[0] == ERROR):
+                return foreseen
+        first = len(execution.deferred)
         finish = yield from self.planner.plan(execution, command, argv)
-        for step in execution.deferred:
-            if step.kind == DEFER and step.is_awaited:
-                step.is_awaited = False  # it cannot run before the commit, so its reply is foreseen
-                step.reply = check.reply
+        if command.name in FLUSHES:
+            for step in execution.deferred[first:]:
+                step.is_awaited = False  # it cannot run before the commit
+                step.reply = foreseen
         yield from execution.run_awaited()
         return finish()
+
+
+def _identify(argv: list[bytes]) -> int:
+    """Tell scripts apart. One script may be local with hash tags, and distributed without."""
+    return hash(argv[1]) ^ (len(argv) > 3 and b"{" in argv[3])
 
 
 def _digest(text: bytes) -> bytes:

@@ -21,7 +21,7 @@ from sentrio.cluster.machine.transactions.steps import Execution, Plan, reply_wi
 from sentrio.cluster.router.call import MULTI_SLOT, NO_SLOT, Call
 from sentrio.cluster.router.client import Client, Handlers
 from sentrio.cluster.router.encoded import NULLS, read_items, read_number, read_text
-from sentrio.cluster.router.execution.coordination import Job
+from sentrio.cluster.router.execution.job import Job
 from sentrio.cluster.router.planning.elements import LIST_MOVES, find_ready
 from sentrio.cluster.router.planning.merging import merge_logical_and
 from sentrio.cluster.router.planning.planner import lock_keys
@@ -449,7 +449,7 @@ class _CrossSlotWait(_BlockedTask):
         """Try, and wait for a change, until there is a reply. Return b"" after the deadline."""
         command = self._wait.command
         argv = await self._resolve_ids(command, list(self._wait.argv))
-        reply = await self._try(self._cross_slot.bind(command, argv))
+        reply = await self._try(self._cross_slot.planner.bind(command, argv))
         if reply not in NULLS:
             return reply
         identity = self._client.identity

@@ -13,11 +13,11 @@ from sentrio.cluster.router.call import MULTI_SLOT, NO_SLOT, Call, is_local
 from sentrio.cluster.router.client import Client, Handler, Handlers
 from sentrio.cluster.router.sessions.blocking import BlockingRouter
 from sentrio.cluster.router.sessions.broadcasting import Broadcasting
-from sentrio.cluster.router.sessions.cross_slot import CrossSlotRequests
+from sentrio.cluster.router.sessions.cross_slot import CrossSlotRequests, may_share
 from sentrio.cluster.router.sessions.logins import Logins
-from sentrio.cluster.router.sessions.ordering import claim_keys, must_follow
 from sentrio.cluster.router.sessions.rights import Rights
 from sentrio.cluster.router.sessions.transactions import TransactionRouter
+from sentrio.cluster.router.upstream.request import SCRIPTS
 from sentrio.node.engine.admission import NEVER_QUEUED, SUBSCRIBED_ALLOWED
 from sentrio.node.engine.command import (
     BLOCKING,
@@ -31,7 +31,8 @@ from sentrio.node.protocol.resp import NO_REPLY, QUEUED, Error, Reply
 from sentrio.node.protocol.slots import key_slot
 
 MAX_UNREAD_BYTES: Final = 1024 * 1024  # of replies. With more, a client's requests are held back
-
+# The commands whose handlers keep the order of requests by themselves.
+ORDERED: Final = frozenset((*SCRIPTS, b"exec", b"sort", b"sort_ro"))
 
 # All that routers send each other. Their connections are not listed, so they may do nothing else.
 PEER_COMMANDS: Final = frozenset(
@@ -48,11 +49,16 @@ class _Route:
     - ``handler``: None if the router's engine executes them.
     - ``is_simple``: their first argument is the only key, and they go to its owner as they are.
     - ``is_checked``: a node may not get them as they are, so the router checks the user's rights.
+    - ``keeps_order``: the handler does so by itself. Other requests wait for all earlier replies,
+      and later requests wait for theirs.
     """
 
-    __slots__ = ("handler", "is_simple", "is_checked")
+    __slots__ = ("handler", "is_simple", "is_checked", "keeps_order")
 
-    def __init__(self, handler: Handler | None, is_simple: bool, is_checked: bool) -> None:
+    def __init__(
+        self, handler: Handler | None, is_simple: bool, is_checked: bool, keeps_order: bool
+    ) -> None:
+        self.keeps_order = keeps_order
         self.handler = handler
         self.is_simple = is_simple
         self.is_checked = is_checked
@@ -71,7 +77,7 @@ class RouterGuard:
         broadcasting: Broadcasting,
         blocking: BlockingRouter,
     ) -> None:
-        self.is_fully_ordered = False  # router-order full
+        self.is_fully_ordered = True  # router-order full
         self._handlers = handlers
         self._logins = logins
         self._rights = rights
@@ -95,12 +101,16 @@ class RouterGuard:
             and call is None
             and not session.gate
             and client.pool_is_current
-            and len(client.claimed) == 0
-            and not self.is_fully_ordered
             and client.count < client.window
             and session.out_size < MAX_UNREAD_BYTES
         ):
-            client.send(command, argv, key_slot(argv[1]))
+            request = client.make_request(command, argv, key_slot(argv[1]))
+            if self.is_fully_ordered or client.last is not None:
+                request.may_share = True
+                client.send(request)
+            else:
+                client.has_unordered = True
+                client.dispatcher.send(client.pool, request)
             return NO_REPLY
         client.resumed = None
         if call is None or call.argv is not argv:
@@ -109,12 +119,12 @@ class RouterGuard:
 
     def _classify(self, command: Command) -> _Route:
         if command.name in self._handlers:
-            return _Route(self._handlers[command.name], False, True)
+            return _Route(self._handlers[command.name], False, True, command.name in ORDERED)
         if is_local(command):
-            return _Route(None, False, True)
+            return _Route(None, False, True, True)
         if command.flags & BLOCKING:
-            return _Route(self._blocking.route, False, True)
-        return _Route(self._route_by_keys, find_kind(command) == FIRST, False)
+            return _Route(self._blocking.route, False, True, False)
+        return _Route(self._route_by_keys, find_kind(command) == FIRST, False, True)
 
     def _route(self, client: Client, call: Call, route: _Route) -> Reply:
         session, command = client.session, call.command
@@ -144,13 +154,13 @@ class RouterGuard:
         handler = route.handler
         if handler is None:
             return None
-        if must_follow(client, call, self.is_fully_ordered):
+        if client.count and (client.has_unordered or not route.keeps_order):
             return client.wait_for_replies(call)
-        if not client.count:
-            client.claimed.clear()
-        if not claim_keys(client.claimed, session, command, call.argv):
-            return client.wait_for_replies(call)
-        return handler(client, call)
+        client.has_unordered = False
+        reply = handler(client, call)
+        if client.count and not route.keeps_order:
+            client.fence()
+        return reply
 
     def _choose_pool(self, client: Client, call: Call) -> Reply:
         """Give the client the connections for its identity. Return None to go on."""
@@ -182,4 +192,7 @@ class RouterGuard:
                 return self._broadcasting.broadcast(client, call)
             if call.command.flags & MODULE:
                 return self._blocking.forward_alone(client, call)
-        return client.forward(call, call.slot)
+        request = client.make_request(call.command, call.argv, call.slot)
+        request.may_share = call.slot != NO_SLOT and may_share(call.command)
+        client.send(request)
+        return NO_REPLY

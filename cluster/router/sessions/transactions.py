@@ -1,7 +1,7 @@
 """Transactions of the router's clients: MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 
-The engine queues the commands. If they and the watched keys are in one slot, EXEC sends them to its
-owner as they are. Otherwise they become one plan (:mod:`.cross_slot`).
+The engine queues the commands. If one node has their keys and the watched ones, EXEC sends them
+there as they are. Otherwise they become one plan.
 
 Nodes watch keys per connection, so a client uses private connections from WATCH until EXEC. A plan
 asks these whether a key has changed once it has locked all slots, the watched ones included.
@@ -28,10 +28,18 @@ from sentrio.cluster.router.planning.broadcasts import Broadcasts
 from sentrio.cluster.router.planning.cursors import SCANS, ScanStep
 from sentrio.cluster.router.planning.merging import take_first
 from sentrio.cluster.router.planning.planner import is_script, lock_keys
-from sentrio.cluster.router.sessions.cross_slot import CrossSlotRequests
+from sentrio.cluster.router.sessions.cross_slot import CrossSlotRequests, may_share
 from sentrio.cluster.router.sessions.unsupported import UNSHAREABLE, find_refusal
-from sentrio.cluster.router.upstream.request import ABORTED, Request, RequestCallback, RequestGroup
-from sentrio.node.engine.command import ADMIN, NO_MANDATORY_KEYS, NOSCRIPT, WRITE, Command
+from sentrio.cluster.router.upstream.dispatcher import NEEDS_TRANSACTION
+from sentrio.cluster.router.upstream.request import ABORTED, Receiver, Request, RequestGroup
+from sentrio.node.engine.command import (
+    ADMIN,
+    NO_MANDATORY_KEYS,
+    NOSCRIPT,
+    TOUCHES_ARBITRARY_KEYS,
+    WRITE,
+    Command,
+)
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import (
@@ -65,6 +73,8 @@ STALE_FUNCTION: Final = (
     b"FCALL follows a change of the libraries, which it would not see. Send FUNCTION before "
     b"MULTI.\r\n"
 )
+MULTI: Final = [b"MULTI"]
+EXEC: Final = [b"EXEC"]
 NO_TRANSACTION: Final = b"-ERR EXEC without MULTI\r\n"
 NO_CHANGE: Final = b"*0\r\n"  # an empty transaction's reply, unless a watched key has changed
 
@@ -93,8 +103,6 @@ class TransactionRouter:
         if client.session.transaction is not None:
             return None  # the engine refuses it
         if not client.watched and client.tracker is None:
-            if client.count:
-                return client.wait_for_replies(call)
             client.pool = client.get_own_pool()
         keys: dict[int, list[bytes]] = {}
         for key in call.argv[1:]:
@@ -143,16 +151,15 @@ class TransactionRouter:
         if transaction.has_failed or not (queue or client.watched):
             self.end_watches(client)
             return None
-        if client.watched and client.claimed and client.count:
-            # The WATCH may have to be sent again.
-            return client.wait_for_replies(call)
-        slot, has_any_keys = self._find_slot(client, queue)
-        if slot == MULTI_SLOT:
-            if any(self._needs_all_masters(queued.command) for queued in queue):
-                if not client.try_fence(call):
-                    return NO_REPLY
-            elif self._cross_slot.must_wait(client, call, has_any_keys):
-                return NO_REPLY
+        # The plan of such a transaction uses or changes the state of the client's connection.
+        is_personal = bool(client.watched)
+        needs_all_masters = False
+        for queued in queue:
+            if not queued.command.spec.keys:
+                needs_all_masters |= self._needs_all_masters(queued.command)
+                is_personal |= not _is_shareable(queued.command)
+        if (is_personal or needs_all_masters) and not client.try_fence(call, needs_all_masters):
+            return NO_REPLY
         session.discard_transaction()
         if _calls_changed_function(queue):
             self.end_watches(client)
@@ -171,34 +178,31 @@ class TransactionRouter:
         if client.watch_lost:
             self.end_watches(client)
             return NULL_ARRAY
-        if slot == MULTI_SLOT:
-            plan = _TransactionPlan(self._cross_slot, client, queue)
-            end = partial(self._end_plan, client, plan)
-            self._cross_slot.submit(client, plan.make, end)
-        else:
-            self._forward(client, queue, slot)
-            _reset_watch_state(client)
+        slot = MULTI_SLOT if needs_all_masters else self._choose_slot(client, queue)
+        self._send(client, queue, slot, is_personal or needs_all_masters)
         return NO_REPLY
 
-    def _find_slot(self, client: Client, queue: list[QueuedCommand]) -> tuple[int, bool]:
-        """Return the slot of all keys, NO_SLOT or MULTI_SLOT, and whether it may use others."""
-        slots = set(client.watched)
-        has_any_keys = needs_plan = False
+    def _choose_slot(self, client: Client, queue: list[QueuedCommand]) -> int:
+        """Return a slot of the node that can execute a transaction, NO_SLOT, or MULTI_SLOT."""
+        dispatcher = self._dispatcher
+        slots = list(client.watched)
+        if slots and client.needs_plan:
+            client.needs_plan = False
+            return MULTI_SLOT
         for queued in queue:
-            command = queued.command
-            slot = find_slot(command, queued.argv)
+            command, argv = queued.command, queued.argv
+            slot = self._cross_slot.choose_slot(command, argv, find_slot(command, argv))
+            if slot == MULTI_SLOT or command.name == b"select" or _is_client(command):
+                return MULTI_SLOT
+            if client.watched and command.flags & (NO_MANDATORY_KEYS | TOUCHES_ARBITRARY_KEYS):
+                if not dispatcher.has_one_shard:
+                    return MULTI_SLOT  # a rollback at the node would end the watches
             if slot != NO_SLOT:
-                slots.add(slot)
-            elif (
-                command.name == b"select" or _is_client(command) or self._needs_all_masters(command)
-            ):
-                needs_plan = has_any_keys = True
-            if is_script(command) or command.name.startswith(b"sort"):
-                has_any_keys = True
-                needs_plan |= self._cross_slot.needs_transaction(command, queued.argv, slot)
-        if needs_plan or len(slots) > 1:
-            return MULTI_SLOT, has_any_keys or bool(client.watched)
-        return slots.pop() if slots else NO_SLOT, False
+                slots.append(slot)
+        for slot in slots:
+            if dispatcher.owners[slot] is not dispatcher.owners[slots[0]]:
+                return MULTI_SLOT
+        return slots[0] if slots else NO_SLOT
 
     def _needs_all_masters(self, command: Command) -> bool:
         return command.name == b"scan" or self._broadcasts.is_broadcast(command)
@@ -208,51 +212,70 @@ class TransactionRouter:
             return True
         return command.name in NOT_QUEUED
 
-    def _end_plan(self, client: Client, plan: _TransactionPlan, wire: bytes) -> bytes:
-        if plan.has_checked_watches:
-            _reset_watch_state(client)
-        elif client.watched and client.own_pool is not None:
-            self.end_watches(client)
-        return _explain_failure(wire)
-
-    def _forward(self, client: Client, queue: list[QueuedCommand], slot: int) -> None:
-        """Send a transaction to one node. After WATCH, it is pinned to the watching connection."""
+    def _send(
+        self, client: Client, queue: list[QueuedCommand], slot: int, is_personal: bool
+    ) -> None:
+        """Send a transaction to a node, or with MULTI_SLOT have its plan executed."""
         dispatcher = self._dispatcher
-        scans = {
-            position: ScanStep(dispatcher, queued.command, queued.argv)
-            for position, queued in enumerate(queue)
-            if queued.command.name in SCANS
-        }
-        requests = [queued.argv for queued in queue]
-        for position, scan in scans.items():
-            requests[position] = scan.argv
-        request = dispatcher.make([], client.home_slot if slot == NO_SLOT else slot, False, client)
-        caching_request = [client.caching_request] if client.caching_request else []
-        request.group = RequestGroup([*caching_request, [b"MULTI"], *requests, [b"EXEC"]], False)
-        request.pinned = bool(client.watched)
+        request = dispatcher.make([], client.home_slot if slot < 0 else slot, False, client)
+        request.is_distributed = slot == MULTI_SLOT
         request.any_node = slot == NO_SLOT
-        batch, index = client.add()
+        request.may_share = not is_personal
+        plan = _TransactionPlan(self._cross_slot, client, queue, bool(client.watched))
+        request.make_plan = plan.make
+        receiver = request.receiver = _ExecReceiver(self, client, plan)
+        requests = [client.caching_request, MULTI] if client.caching_request else [MULTI]
+        client.caching_request = []
+        for position, queued in enumerate(queue):
+            command, argv = queued.command, queued.argv
+            if slot != MULTI_SLOT:
+                if command.name in SCANS:
+                    scan = receiver.scans[position] = ScanStep(dispatcher, command, argv)
+                    argv = scan.argv
+                if not (command.only_key and may_share(command)) or command.name in SCANS:
+                    request.may_share = False
+            requests.append(argv)
+        requests.append(EXEC)
+        request.group = RequestGroup(requests, False)
+        if slot != MULTI_SLOT:
+            request.pinned = bool(client.watched)  # to the watching connection
+            _reset_watch_state(client)
+        client.send(request)
 
-        def take(answered: Request, wire: bytes) -> None:
-            batch.fulfill(index, self._rewrite_reply(client, answered, scans, wire))
 
-        request.receiver = RequestCallback(take)
-        dispatcher.send(client.pool, request)
+class _ExecReceiver(Receiver):
+    """Gives a client the reply to EXEC. ``scans`` has the queued scans by their positions."""
 
-    def _rewrite_reply(
-        self, client: Client, request: Request, scans: dict[int, ScanStep], wire: bytes
-    ) -> bytes:
+    def __init__(self, router: TransactionRouter, client: Client, plan: _TransactionPlan) -> None:
+        self.scans: dict[int, ScanStep] = {}
+        self._router = router
+        self._client = client
+        self._plan = plan
+        self._batch, self._index = client.add()
+
+    def take(self, request: Request, wire: bytes) -> None:
+        client = self._client
+        if not request.is_distributed:
+            wire = self._rewrite(request, wire)
+        elif self._plan.has_checked_watches:
+            _reset_watch_state(client)
+        elif self._plan.is_watched and client.own_pool is not None:
+            self._router.end_watches(client)
+        self._batch.fulfill(self._index, _explain_failure(wire))
+
+    def _rewrite(self, request: Request, wire: bytes) -> bytes:
+        """Return the client's reply for that of a node."""
+        client = self._client
         if wire[0] == ERROR:
             if request.group is not None and NO_TRANSACTION in request.group.replies:
                 return encode_error(refusals.MULTI_REVOKED)
             if request.pinned and wire.startswith(NOT_EXECUTED):
+                client.needs_plan = wire == NEEDS_TRANSACTION
                 return encode(NULL_ARRAY, client.session.protocol)  # the keys may have moved
-            return _explain_failure(wire)
-        if scans and (items := read_items(wire)):
-            for position, scan in scans.items():
-                items[position] = scan.rewrite_reply(
-                    items[position], self._dispatcher.origin.run_id
-                )
+        elif self.scans and (items := read_items(wire)):
+            origin = client.dispatcher.origin.run_id
+            for position, scan in self.scans.items():
+                items[position] = scan.rewrite_reply(items[position], origin)
             return write_items(items)
         return wire
 
@@ -261,8 +284,13 @@ class _TransactionPlan:
     """Makes the plan of a transaction for each attempt."""
 
     def __init__(
-        self, cross_slot: CrossSlotRequests, client: Client, queue: list[QueuedCommand]
+        self,
+        cross_slot: CrossSlotRequests,
+        client: Client,
+        queue: list[QueuedCommand],
+        is_watched: bool,
     ) -> None:
+        self.is_watched = is_watched
         self.has_checked_watches = False  # which has ended them
         self._cross_slot = cross_slot
         self._client = client
@@ -270,13 +298,13 @@ class _TransactionPlan:
 
     def make(self, execution: Execution) -> Plan:
         client = self._client
-        null = reply_with(encode(NULL_ARRAY, execution.context.protocol))
-        if self.has_checked_watches:
-            return null  # the keys may have changed between the attempts
-        if client.watched or any(is_script(queued.command) for queued in self._queue):
+        if self.is_watched or any(is_script(queued.command) for queued in self._queue):
             for queued in self._queue:
                 lock_keys(execution, queued.command, queued.argv)
-        if client.watched:
+        if self.is_watched:
+            null = reply_with(encode(NULL_ARRAY, execution.context.protocol))
+            if self.has_checked_watches:
+                return null  # the keys may have changed between the attempts
             for slot in client.watched:
                 execution.lock(slot, False)
             yield from execution.run([])
@@ -327,6 +355,11 @@ def _calls_changed_function(queue: list[QueuedCommand]) -> bool:
         elif command.flags & NOSCRIPT and command.flags & WRITE:
             is_changed = is_changed or command.name.startswith(b"function|")
     return False
+
+
+def _is_shareable(command: Command) -> bool:
+    """Return whether a command without declared keys can be in a batch with other requests."""
+    return is_script(command) or command.name in (b"publish", b"ping", b"echo", b"time")
 
 
 def _is_client(command: Command) -> bool:

@@ -55,17 +55,20 @@ ACK_IDLE_NS: Final = 1_000_000_000
 class Transport:
     """What all connections share: the event loop, and the list of those with requests to send."""
 
-    __slots__ = ("engine", "hub", "to_flush", "origin")
+    __slots__ = ("engine", "hub", "to_flush", "before_flush", "origin")
 
     def __init__(self, engine: Engine, hub: Hub) -> None:
         self.engine = engine
         self.hub = hub
         self.to_flush: list[PipelinedConnection] = []
+        self.before_flush: Callable[[], None] | None = None  # may queue further requests
         self.origin = UNKNOWN  # the server whose replies are being passed on
         hub.barriers.add(BARRIER_ROUTER, self.flush)
 
     def flush(self) -> None:
         """Send what is queued. The hub calls this before it sends the replies of a batch."""
+        if self.before_flush is not None:
+            self.before_flush()
         if self.to_flush:
             to_flush = self.to_flush
             self.to_flush = []
@@ -239,21 +242,20 @@ class PipelinedConnection:
         for request in requests:
             index += request.reply_count
         kept: list[int] = []
-        writers: dict[int, list[Sender]] = {}  # by slot
+        writers: set[Sender] = set()
         for at in range(len(requests) - 1, -1, -1):
             request = requests[at]
             if at == first_queued - 1:
                 index -= 1
             sender = request.sender
             if sender is not None and sender.count > 1:
-                senders = writers.get(request.slot)
-                is_followed = senders is not None and sender in senders
+                is_followed = sender in writers
                 if is_followed and (request.is_retryable or request.group is not None):
                     if not request.is_kept:
                         request.is_kept = True
                         kept.append(index - 1)
                 elif at >= first_queued and not request.is_retryable and not is_followed:
-                    writers.setdefault(request.slot, []).append(sender)
+                    writers.add(sender)
             index -= request.reply_count
         return kept
 

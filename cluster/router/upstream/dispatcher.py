@@ -9,7 +9,8 @@ executed is resent only if it is read-only. For a write, the router asks the sha
 the server's exact texts, and redirects are followed only to known addresses, because a new
 connection would send the client's password there.
 
-**Order.** The requests of one client for one key are executed in the order in which it sent them.
+**Order.** A client's requests are executed in the order in which it sent them (:mod:`.sequence`).
+With ``router-order key``, simple requests are not linked, and these rules order those for one key:
 
 - One connection keeps the order by itself, until the node refuses a request. The node then refuses
   the following ones, too (`node/engine/proxies.py`), and all are repeated together.
@@ -26,6 +27,7 @@ its client's input ends while it waits for a shard without a master, and so are 
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
@@ -51,7 +53,8 @@ from sentrio.cluster.router.upstream.request import (
     Request,
     Sender,
 )
-from sentrio.node.engine.proxies import CROWDED, STOPPED
+from sentrio.cluster.router.upstream.sequence import is_worth_a_transaction, must_wait
+from sentrio.node.engine.proxies import CROWDED, DISTRIBUTED, STOPPED
 from sentrio.node.protocol.resp import encode_error
 from sentrio.node.protocol.retries import OUTAGES, REDIRECTS, TRY_AGAIN
 from sentrio.node.protocol.slots import SLOTS
@@ -72,6 +75,7 @@ DRAIN_TIMEOUT_NS: Final = 1_000_000_000
 MAX_TOPOLOGY_AGE_NS: Final = 100_000_000
 
 CONNECTION_STOPPED: Final = encode_error(STOPPED.text)
+NEEDS_TRANSACTION: Final = encode_error(DISTRIBUTED.text)
 NO_CHILD: Final = encode_error(CROWDED.text)
 # A request that a node does not accept at all would break the connection again and again.
 MAX_CONNECTION_LOSSES: Final = 3
@@ -94,6 +98,7 @@ class Dispatcher(PoolDriver):
     __slots__ = (
         "timeout_ns",
         "owners",
+        "has_one_shard",
         "slotless_nodes",
         "slotless_masters",
         "targets",
@@ -101,6 +106,8 @@ class Dispatcher(PoolDriver):
         "shared",
         "was_open",
         "refusal",
+        "distribute",
+        "_released",
         "_connect",
         "refresh_soon",
         "_claim",
@@ -129,6 +136,7 @@ class Dispatcher(PoolDriver):
         super().__init__(engine, hub)
         self.timeout_ns = 0  # router-timeout
         self.owners: list[UpstreamNode | None] = [None] * SLOTS
+        self.has_one_shard = False  # one node owns all slots
         self.slotless_nodes: list[UpstreamNode] = []  # replicas, and masters without slots
         # The live masters among them, each with whether it was importing keys when last asked.
         self.slotless_masters: dict[UpstreamNode, bool] = {}
@@ -138,6 +146,9 @@ class Dispatcher(PoolDriver):
         self.shared: dict[tuple[bytes, bytes, int, int], Pool] = {}
         self.was_open = False  # a node has accepted a connection without a password
         self.refusal = b""  # the error for all requests while no slot map is available
+        # Executes a request by a transaction. The layer that does so sets it.
+        self.distribute: Callable[[Request], None] | None = None
+        self._released: deque[tuple[Pool, Request]] = deque()  # see `proceed`
         self._connect = connect  # begins to open a connection
         self.refresh_soon = refresh_soon  # asks again who owns the slots
         self._claim = claim  # see `Claims.begin`
@@ -212,6 +223,12 @@ class Dispatcher(PoolDriver):
         """Send a request to the owner of its slot, as soon as that is possible."""
         if request.any_node:
             self._choose_node(pool, request)
+        if request.earlier is not None and must_wait(request, self._find_connection(pool, request)):
+            return
+        if request.is_distributed:
+            assert self.distribute is not None
+            self.distribute(request)
+            return
         if pool.holds:
             hold = pool.holds.get(request.slot)
             if hold is not None:
@@ -230,7 +247,43 @@ class Dispatcher(PoolDriver):
         elif target.silent_since_ns:
             self.delay(pool, request, UNBOUND, target.is_failed)
         else:
-            pool.open(target).post(request)
+            self._post(pool.open(target), request)
+
+    def _find_connection(self, pool: Pool, request: Request) -> Upstream | None:
+        """Return the connection on which a request would be posted now, if it exists."""
+        target = self.owners[request.slot]
+        if target is None or target.silent_since_ns or request.is_distributed:
+            return None
+        return None if pool.holds and request.slot in pool.holds else pool.upstreams.get(target)
+
+    def _post(self, upstream: Upstream, request: Request) -> None:
+        request.connection = upstream
+        upstream.post(request)
+        if request.later is not None:
+            request.release_later()
+
+    def proceed(self, pool: Pool, request: Request) -> None:
+        """Send a request that has waited for the one before it, perhaps with those behind it."""
+        released = self._released
+        released.append((pool, request))
+        if len(released) > 1:
+            return  # each request releases the next, and recursion would overflow the stack
+        while released:
+            pool, request = released[0]
+            try:
+                self._proceed(pool, request)
+            except Exception:
+                self.report_bug()
+            released.popleft()
+
+    def _proceed(self, pool: Pool, request: Request) -> None:
+        if self._drop(request):
+            return
+        if request.find_earlier() is None and is_worth_a_transaction(request, self.owners):
+            assert self.distribute is not None
+            self.distribute(request)
+        else:
+            self.send(pool if pool in self.pools else self.find_pool(pool.identity), request)
 
     def ask(
         self,
@@ -279,6 +332,7 @@ class Dispatcher(PoolDriver):
 
         ``is_outage``: it waits because its shard has no master.
         """
+        request.connection = None
         owner = self.owners[request.slot]
         if request.is_optional and owner is not None and owner.is_failed:
             request.answer(SKIPPED)
@@ -311,8 +365,7 @@ class Dispatcher(PoolDriver):
             connection = sender.connection
             if not request.is_stalled or not (connection.input_ended or connection.closed):
                 return False
-            sender.dropped = request.serial
-            sender.session.closing = True  # drops the requests that have not been routed yet
+            sender.drop_from(request)
         request.answer(DROPPED)
         return True
 
@@ -389,6 +442,8 @@ class Dispatcher(PoolDriver):
         else:
             self._post_internal(upstream, pool.identity.make_hello(), 0)
         waiting.sort(key=_get_first_serial)
+        for request, _ in waiting:
+            request.connection = None
         parked: dict[tuple[Sender | None, int], Hold] = {}
         for request, wire in waiting:
             sender = request.sender
@@ -411,7 +466,7 @@ class Dispatcher(PoolDriver):
                 ):
                     request.answer(UNBOUND)
                 elif request.argv is not ASKING:
-                    upstream.post(request)
+                    self._post(upstream, request)
             else:
                 self._repeat(upstream, request, wire)
         for hold in holds:
@@ -446,6 +501,12 @@ class Dispatcher(PoolDriver):
             return
         elif not wire or (wire == CONNECTION_STOPPED and not self.record_failure(request)):
             self.send(pool, request)
+        elif wire == NEEDS_TRANSACTION:
+            if request.batch is None and request.make_plan is None:
+                request.answer(wire)  # its receiver knows what to do instead
+            else:
+                request.is_distributed = True
+                self.send(pool, request)
         elif wire.startswith(REDIRECTS):
             self._redirect(upstream, request, wire)
         else:
@@ -483,9 +544,11 @@ class Dispatcher(PoolDriver):
         else:
             importer = pool.open(self.find_target(host, port))
             importer.target.is_importing = True
-            self._post_internal(importer, ASKING, request.slot)
-            importer.post(request)
-            importer.hold_slot(request.slot)
+            if not must_wait(request, importer):
+                self._post_internal(importer, ASKING, request.slot)
+                request.connection = importer
+                importer.post(request)
+                importer.hold_slot(request.slot)
 
     def reroute(self, upstream: Upstream) -> None:
         """Retry the requests of a broken connection where that is safe, and fail the others."""
@@ -556,6 +619,8 @@ class Dispatcher(PoolDriver):
             if old is not None:
                 old.is_importing = False
                 lost.setdefault(old, set()).add(slot)
+        first = self.owners[0]
+        self.has_one_shard = first is self.owners[-1] and self.owners.count(first) == SLOTS
         for old, slots in lost.items():
             for pool in list(self.pools):
                 upstream = pool.upstreams.get(old)

@@ -1,8 +1,8 @@
 """Finds the requests that cannot be retried without breaking their client's order.
 
-A node executes the rest of a pipeline after ASK, and a broken connection may have carried a write
-behind a read. A request that was overtaken in this way fails, because retrying it would reverse the
-order. A node that records replies keeps those of such reads (:mod:`.connection`).
+A broken connection may have carried a write behind a read. A request that was overtaken in this way
+fails, because retrying it would reverse the order. A node that records replies keeps those of such
+reads (:mod:`.connection`).
 """
 
 from __future__ import annotations
@@ -75,11 +75,11 @@ def _find_keys(table: CommandTable, request: Request) -> dict[bytes, bool]:
         for argv in [request.argv] if request.group is None else request.group.requests:
             command = table.find(argv)
             if type(command) is Command:
-                add_keys(keys, command, argv)
+                _add_keys(keys, command, argv)
     return keys
 
 
-def add_keys(keys: dict[bytes, bool], command: Command, argv: list[bytes]) -> None:
+def _add_keys(keys: dict[bytes, bool], command: Command, argv: list[bytes]) -> None:
     """Add a request's keys to ``keys``, each with whether it is written."""
     try:
         positions = command.key_positions(argv)

@@ -6,6 +6,7 @@ import re
 from collections.abc import Callable
 from typing import Final
 
+from sentrio.cluster.machine.transactions.steps import Execution, Plan
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.node.engine.promises import Promises, ReplyBatch
 from sentrio.node.engine.proxies import EXECUTED, TICKET
@@ -30,15 +31,26 @@ class Sender(Promises):
 
     - ``dropped``: its requests are dropped from this serial on; 0 if none are.
     - ``wrote``: when each node last acknowledged a write of it, in monotonic nanoseconds.
+    - ``last``: the last of its unanswered requests that keep their order (:mod:`.sequence`).
     """
 
-    __slots__ = ("connection", "dropped", "wrote")
+    __slots__ = ("connection", "dropped", "wrote", "last")
 
     def __init__(self, connection: Connection) -> None:
         super().__init__(connection.session, is_routed=True)
         self.connection = connection
         self.dropped = 0
         self.wrote: dict[UpstreamNode, int] = {}
+        self.last: Request | None = None
+
+    def proceed(self, request: Request) -> None:
+        """Send a request that has waited for the one before it."""
+        raise NotImplementedError
+
+    def drop_from(self, request: Request) -> None:
+        """Execute neither this request nor any later one, because the client has left."""
+        self.dropped = request.serial
+        self.session.closing = True  # drops the requests that have not been routed yet
 
     def fence(self) -> None:
         """Route no further request of the client until all earlier ones are answered."""
@@ -170,6 +182,12 @@ class Request:
     - ``failed_ns``: the time of the last failed attempt, in monotonic nanoseconds.
     - ``connection_losses``: connections that broke while carrying it, since the first failure.
     - ``deadline``: when retries stop, in monotonic nanoseconds; 0 before the first failure.
+    - ``is_distributed``: it is not sent to a node, but executed by a transaction.
+    - ``may_share``: a transaction may execute it together with other requests.
+    - ``make_plan``: for such a transaction, if the plan does not follow from ``argv``.
+    - ``earlier``: a request of its client that must take effect first, or None.
+    - ``later``: the request that waits for it, or None.
+    - ``connection``: the one on which it is posted and has not been refused, or None.
     """
 
     __slots__ = (
@@ -188,6 +206,13 @@ class Request:
         "failed_ns",
         "connection_losses",
         "deadline",
+        "is_distributed",
+        "may_share",
+        "make_plan",
+        "earlier",
+        "later",
+        "connection",
+        "is_answered",
         "receiver",
         "batch",
         "index",
@@ -209,6 +234,13 @@ class Request:
         self.failed_ns = 0
         self.connection_losses = 0
         self.deadline = 0
+        self.is_distributed = False
+        self.may_share = False
+        self.make_plan: Callable[[Execution], Plan] | None = None
+        self.earlier: Request | None = None
+        self.later: Request | None = None
+        self.connection: object = None
+        self.is_answered = False
         # Who gets the reply: the receiver, or the client to whom it is promised.
         self.receiver: Receiver | None = None
         self.batch: ReplyBatch | None = None
@@ -252,18 +284,48 @@ class Request:
         """Return whether a reply says that the node's child executes it."""
         return wire.startswith(DEFERRED) and self.name not in CUSTOM_ERROR_COMMANDS
 
+    def find_earlier(self) -> Request | None:
+        """Return the last request before this one that has no reply yet."""
+        earlier = self.earlier
+        while earlier is not None and earlier.is_answered:
+            earlier = earlier.earlier
+        return earlier
+
     def answer(self, wire: bytes) -> None:
         """Pass the reply on."""
+        self._leave_sequence()
         if wire[0] == ERROR and wire.startswith(SCRIPT_ERROR):
             wire = b"-" + wire[len(SCRIPT_ERROR) :]
         if self.batch is not None:
             self.batch.fulfill(self.index, wire)
         elif self.receiver is not None:
             self.receiver.take(self, wire)
+        if self.later is not None:
+            self.release_later()
 
     def answer_in_chunks(self, chunks: list[bytes]) -> None:
         """Pass a long reply on, if possible without copying it."""
+        self._leave_sequence()
         if self.batch is not None:
             self.batch.fulfill_chunks(self.index, chunks)
         elif self.receiver is not None:
             self.receiver.take_chunks(self, chunks)
+        self.release_later()
+
+    def _leave_sequence(self) -> None:
+        self.is_answered = True
+        self.connection = None
+        if self.earlier is not None:
+            self.earlier = self.find_earlier()
+        sender = self.sender
+        if sender is not None and sender.last is self:
+            sender.last = self.earlier
+
+    def release_later(self) -> None:
+        """Let the request go on that has waited for this one."""
+        later, self.later = self.later, None
+        if later is not None and self.sender is not None:
+            if self.failed_ns > later.failed_ns and self.is_answered:
+                # It has waited just as long, so a pipeline takes one `router-timeout` in all.
+                later.failed_ns, later.deadline = self.failed_ns, self.deadline
+            self.sender.proceed(later)

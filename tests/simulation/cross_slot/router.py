@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.cluster.machine.transactions.coordinator import (
     AttemptFailed,
     Coordinator,
+    CoordinatorDriver,
     KnownLocks,
     OutcomeUnknown,
 )
@@ -27,7 +28,7 @@ REPLY_TIMEOUT_SECONDS: Final = 2.0
 MAX_ATTEMPTS: Final = 8
 
 
-class Router:
+class Router(CoordinatorDriver):
     """The driver of coordinators. ``link`` stands for its connections."""
 
     def __init__(self, world: CrossSlotWorld, link: int) -> None:

@@ -58,7 +58,12 @@ class Shard:
 
     def encode(self, request: TransactionRequest, status: bytes, replies: list[bytes]) -> bytes:
         """Return the reply to a request."""
-        return encode_response(status, self.participant.token, replies)
+        return encode_response(status, self.participant.token, self.find_time(request), replies)
+
+    def find_time(self, request: TransactionRequest) -> int:
+        """Return the time of a request's part, or 0 if that has ended."""
+        part = self.participant.parts.get(request.txid)
+        return 0 if part is None else part.time
 
     def push(self, slot: int, token: bytes) -> int:
         """Execute an ordinary request, and return the former length. -1: the slot is locked."""
@@ -126,6 +131,12 @@ class Shard:
     def may_lock(self, locks: Locks) -> bool:
         return all(slot == WHOLE_SHARD or self._world.owners[slot] is self for slot in locks)
 
+    def read_clock(self) -> int:
+        return self._world.now_ms + 1 + ord(self.name[-1])  # the shards' clocks differ
+
+    def has_expired_keys(self, locks: Locks, time: int) -> bool:
+        return False
+
     def may_log(self) -> bool:
         return self._world.draw.random() < 0.9
 
@@ -145,6 +156,8 @@ class Shard:
     def commit(
         self, part: TransactionPart, make_entry: Callable[[list[bytes]], bytes]
     ) -> list[bytes]:
+        if self._world.commit_times.setdefault(part.txid, part.time) != part.time:
+            raise Broken(f"{self.name} commits {part.txid!r} at another time than other shards")
         replies = []
         lists: dict[int, tuple[bytes, ...]] = {}
         for kind, _, key, *tokens in part.changes:
@@ -183,4 +196,7 @@ class Shard:
         if asker is self.participant:
             resolved = asker.resolved
             asker.learn(slot, txid, state, self._world.now_ms)
-            self._world.counts[f"resolved as {state}"] += asker.resolved - resolved
+            outcome = state.partition(" ")[0]
+            self._world.counts[f"resolved as {outcome}"] += (
+                asker.resolved - resolved
+            )

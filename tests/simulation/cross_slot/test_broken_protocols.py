@@ -27,9 +27,11 @@ MAX_SEEDS: Final = 300
 TORN: Final = "not atomic"
 
 
-def hide_token(shard: Shard, _: TransactionRequest, status: bytes, replies: list[bytes]) -> bytes:
+def hide_token(
+    shard: Shard, request: TransactionRequest, status: bytes, replies: list[bytes]
+) -> bytes:
     """The coordinator does not notice that a question has overtaken its locks."""
-    return encode_response(status, 1, replies)
+    return encode_response(status, 1, shard.find_time(request), replies)
 
 
 def trust_readers(
@@ -38,7 +40,7 @@ def trust_readers(
     """A shard that was only read need not have kept its locks."""
     if status == LOST and request.ending == RELEASE and not request.steps:
         status = DONE
-    return encode_response(status, shard.participant.token, replies)
+    return encode_response(status, shard.participant.token, shard.find_time(request), replies)
 
 
 def abort_alone(shard: Shard, questions: list[tuple[int, bytes]]) -> None:

@@ -36,6 +36,7 @@ class CrossSlotWorld:
         self.note = self.trace.note
         self.counts: Counter[str] = Counter()
         self.silent_links: set[int] = set()
+        self.commit_times: dict[bytes, int] = {}  # by the ID of the attempt
         self.shards = [Shard(self, f"shard{number}") for number in range(draw.randint(2, 4))]
         self.owners = self.shards * draw.choice([2, 4])
         self._keys = [b"%d" % slot for slot in range(len(self.owners))]

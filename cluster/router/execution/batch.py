@@ -1,0 +1,373 @@
+"""Executes one or more jobs as one transaction, and repeats it until an attempt has an outcome.
+
+The jobs' plans run one after the other, and see each other's changes. They share the locks, the
+time and the commit. So jobs that would otherwise fight over the same hot keys cost little more than
+their own steps.
+
+No job may suffer for another. If anything but a brief conflict fails a shared attempt, the batch is
+*dissolved*: nothing has changed, and each of its jobs starts again alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+import trio
+
+from sentrio.cluster.machine.transactions.coordinator import (
+    AttemptFailed,
+    Coordinator,
+    KnownLocks,
+    OutcomeUnknown,
+)
+from sentrio.cluster.machine.transactions.messages import QUEUED, WAIT, StepRefused
+from sentrio.cluster.machine.transactions.steps import (
+    CLAIM,
+    CLAIM_REPLY,
+    COMMITTING,
+    PINNED,
+    WATCH_CHECK,
+    YIELD,
+    Finish,
+    Message,
+    Rounds,
+    pause,
+)
+from sentrio.cluster.router.execution.job import Job
+from sentrio.cluster.router.execution.masters import Masters
+from sentrio.cluster.router.upstream.dispatcher import RETRY_DELAY_NS
+from sentrio.cluster.router.upstream.errors import DISCARDED, DROPPED, TIMED_OUT, UNBOUND
+from sentrio.cluster.router.upstream.identity import Identity
+from sentrio.cluster.router.upstream.node import UpstreamNode
+from sentrio.cluster.router.upstream.request import Receiver, Request, RequestGroup
+from sentrio.node.protocol import refusals
+from sentrio.node.protocol.resp import encode_error
+
+# After this long a wait for a lock, an attempt gives up the locks that it has.
+MAX_LOCK_WAIT_NS: Final = 2_000_000_000
+MAX_SHARED_LOCK_WAIT_NS: Final = 200_000_000
+MIN_CONFLICT_TIMEOUT_NS: Final = 5_000_000_000  # even if `router-timeout` is shorter
+MAX_IMMEDIATE_RETRIES: Final = 3
+# After this many conflicts a batch is dissolved, and a job that keeps finding new keys locks all.
+MAX_CONFLICTS: Final = 8
+MAX_PLANNING_NS: Final = 10_000_000  # then a batch commits, and leaves its other jobs to the next
+HEARTBEAT_AGE_NS: Final = 100_000_000  # older attempts show their nodes that the router lives
+KEEP_ALIVE_NS: Final = 300_000_000  # between two requests that keep an idle part from timing out
+INTERNAL_ERROR: Final = encode_error(refusals.COORDINATOR_FAILED)
+
+
+class BatchDriver:
+    """What a batch needs of its scheduler. ``start`` begins a task."""
+
+    def __init__(
+        self, masters: Masters, start: Callable[[Callable[[], Awaitable[None]]], None]
+    ) -> None:
+        self.masters = masters
+        self.start = start
+        self.retries = 0  # attempts that have failed
+
+    def lock_in_advance(self, attempt: Coordinator, job: Job) -> None:
+        """Take the locks that a job is known to need, before its plan begins."""
+        raise NotImplementedError
+
+    def end(self, batch: Batch, unexecuted: list[Job]) -> None:
+        """Note that a batch has ended. ``unexecuted`` are those of its jobs that have no reply."""
+        raise NotImplementedError
+
+
+class Batch:
+    """One transaction of a router, with its attempts. :meth:`advance` starts it."""
+
+    def __init__(self, driver: BatchDriver, jobs: list[Job]) -> None:
+        self.jobs = jobs
+        self.is_shared = len(jobs) > 1
+        self.masters = driver.masters
+        self.created_ns = driver.masters.dispatcher.engine.ended_ns
+        self.attempt: Coordinator | None = None
+        self.missing = 0  # replies of the current round
+        self.chunks: list[bytes] = []  # of a long reply that has been claimed
+        self._driver = driver
+        self._dispatcher = driver.masters.dispatcher
+        self._began_ns = self._kept_alive_ns = self.created_ns  # of the attempt
+        self._pool = jobs[0].client.pool  # for a lone job's direct messages, even if it disconnects
+        self._pool.ref_count += 1
+        self._commits: list[Request] = []  # messages of the attempt that may have changed something
+        self._planned = 0  # jobs whose plans the attempt has begun
+        self._replies: list[bytes] = []  # of the first jobs
+        self._rounds = self._run()
+
+    def advance(self) -> None:
+        """Continue until replies are missing, or the batch has ended."""
+        while not self.missing:
+            try:
+                messages = next(self._rounds, None)
+            except Exception:
+                self._dispatcher.report_bug()
+                self._abort()
+                if self._commits or not self.is_shared:
+                    self._replies = [INTERNAL_ERROR] * max(self._planned, 1)
+                messages = None
+            if messages is None:
+                self._end()
+                return
+            self.missing = len(messages) + 1
+            for message in messages:
+                self._send(message)
+            self.missing -= 1
+
+    def tick(self, now_ns: int) -> None:
+        """Keep the nodes from aborting an attempt that takes long."""
+        attempt = self.attempt
+        if attempt is None or now_ns - self._began_ns <= HEARTBEAT_AGE_NS:
+            return
+        for node in attempt.list_open_nodes():
+            self.masters.send_heartbeat(node)
+        if now_ns - self._kept_alive_ns > KEEP_ALIVE_NS:
+            self._kept_alive_ns = now_ns
+            for message in attempt.keep_alive():
+                self.masters.post(message.node, message.argv, None)
+
+    def admit(self, size: int) -> bool:
+        """Return whether a node's reply of ``size`` bytes is within the client's limit."""
+        if self.is_shared or (self.attempt is not None and self.attempt.is_private):
+            return True
+        return self.jobs[0].client.admit(size)
+
+    def _end(self) -> None:
+        self._pool.ref_count -= 1
+        if self._pool.close_requested:
+            self._dispatcher.close_pool(self._pool)
+        # The attempt and the receivers refer back to the batch, and the cycles would keep it alive.
+        self.attempt = None
+        for request in self._commits:
+            request.receiver = None
+        jobs, replies = self.jobs, self._replies
+        for job in jobs[len(replies) :]:
+            job.commits = None
+        self._driver.end(self, jobs[len(replies) :])
+        if self.chunks and replies[0] is self.chunks[0]:
+            jobs[0].finish_in_chunks(self.chunks)
+            return
+        for at in range(len(replies)):
+            jobs[at].finish(replies[at])
+
+    # Attempts.
+
+    def _run(self) -> Rounds:
+        dispatcher = self._dispatcher
+        known = KnownLocks()
+        conflicts = 0
+        while True:
+            attempt = self._begin_attempt(known)
+            is_waiting = conflicts > 0
+            try:
+                if is_waiting:
+                    yield from attempt.wait_for_locks()
+                    is_waiting = False
+                yield from self._execute(attempt)
+                return
+            except Exception as error:
+                failure = error
+            self._abort()
+            if isinstance(failure, OutcomeUnknown):
+                self._replies = [failure.wire] * self._planned
+                return
+            if not isinstance(failure, StepRefused | AttemptFailed):
+                raise failure
+            self._commits.clear()
+            if isinstance(failure, StepRefused):
+                self._replies = [] if self.is_shared else [failure.wire]
+                return
+            self._driver.retries += 1
+            conflicts += failure.is_conflict
+            if self.is_shared:
+                if not failure.is_conflict or is_waiting or conflicts >= MAX_CONFLICTS:
+                    return
+                continue
+            if conflicts >= MAX_CONFLICTS and failure.is_conflict and not is_waiting:
+                known.shards = {slot: True for slot, _ in dispatcher.masters()}
+            if not failure.is_conflict or conflicts > MAX_IMMEDIATE_RETRIES:
+                dispatcher.refresh_soon()
+                yield pause(RETRY_DELAY_NS)
+            error_reply = self._check_retry(self.jobs[0], failure.is_conflict)
+            if error_reply:
+                self._replies = [error_reply]
+                return
+
+    def _begin_attempt(self, known: KnownLocks) -> Coordinator:
+        masters, first = self.masters, self.jobs[0]
+        self._began_ns = self._kept_alive_ns = self._dispatcher.engine.ended_ns
+        self._planned = 0
+        attempt = Coordinator(first.context, masters, masters.make_id(), known, masters.tokens)
+        attempt.is_shared = self.is_shared
+        attempt.may_offload = all(job.is_read for job in self.jobs)
+        if self.is_shared:
+            attempt.before_first_round = self._lock_remaining
+        self.attempt = attempt
+        return attempt
+
+    def _lock_remaining(self) -> None:
+        """Ask for the later jobs' locks together with the first ones, since only those can wait."""
+        assert self.attempt is not None
+        for job in self.jobs[self._planned :]:
+            self._driver.lock_in_advance(self.attempt, job)
+
+    def _execute(self, attempt: Coordinator) -> Rounds:
+        engine = self._dispatcher.engine
+        deadline_ns = engine.ended_ns + MAX_PLANNING_NS
+        finishes: list[Finish] = []
+        for job in self.jobs:
+            if engine.ended_ns > deadline_ns:
+                break
+            self._planned += 1
+            job.commits = self._commits
+            attempt.context = job.context
+            attempt.home_slot = self._dispatcher.find_live_slot(job.client.home_slot)
+            attempt.is_abandoned = job.is_abandoned
+            attempt.read_keys = job.read_keys = None if job.client.tracker is None else []
+            finish = yield from job.make_plan(attempt)
+            finishes.append(finish)
+        attempt.before_first_round = None
+        if self._has_cancelled_job():
+            raise StepRefused(DROPPED)
+        yield from attempt.finish()
+        self._replies = [each() for each in finishes]
+
+    def _has_cancelled_job(self) -> bool:
+        return any(job.is_cancelled for job in self.jobs)
+
+    def _check_retry(self, job: Job, is_conflict: bool) -> bytes:
+        """Return the error that ends a lone job after a failed attempt, or b""."""
+        dispatcher = self._dispatcher
+        client = job.client
+        waited_ns = dispatcher.engine.ended_ns - self.created_ns
+        if job.is_cancelled:
+            return DROPPED
+        if is_conflict:
+            # A script may have run for long before it met the conflict.
+            is_late = dispatcher.record_failure(job.request)
+            return TIMED_OUT if is_late and waited_ns > MIN_CONFLICT_TIMEOUT_NS else b""
+        if dispatcher.refusal:
+            return dispatcher.refusal
+        connection = client.connection
+        if (connection.input_ended or connection.closed) and waited_ns > HEARTBEAT_AGE_NS:
+            # The client has probably timed out, and sends the request again.
+            client.drop_from(job.request)
+            return DROPPED
+        return TIMED_OUT if dispatcher.record_failure(job.request) else b""
+
+    def _abort(self) -> None:
+        if self.attempt is not None:
+            for message in self.attempt.abort():
+                self.masters.post(message.node, message.argv, None)
+            self.attempt = None
+
+    # Messages.
+
+    def _send(self, message: Message) -> None:
+        dispatcher = self._dispatcher
+        delivery = _Delivery(self, message)
+        if message.delivery == PINNED:
+            self.masters.post(message.node, message.argv, delivery)
+        elif message.delivery == YIELD:
+            self._driver.start(partial(_continue_later, delivery))
+        elif message.delivery in (CLAIM, CLAIM_REPLY):
+            self._claim(delivery)
+        elif message.delivery == WATCH_CHECK:
+            self._send_directly(delivery)
+        elif not self._commits and self._has_cancelled_job():
+            delivery.finish(DROPPED)
+        elif message.delivery == COMMITTING:
+            request = dispatcher.make(message.argv, message.slot, False)
+            request.receiver = delivery
+            self._commits.append(request)
+            dispatcher.send(self.masters.pool, request)
+        else:
+            self._send_directly(delivery)
+
+    def _claim(self, delivery: _Delivery) -> None:
+        message = delivery.message
+        assert isinstance(message.node, UpstreamNode)
+        # Only the reply counts towards the client's limit.
+        sender = self.jobs[0].client if message.delivery == CLAIM_REPLY else None
+        request = self._dispatcher.make([], message.slot, True, sender)
+        request.pinned = True
+        request.receiver = delivery
+        self._dispatcher.claim(self.masters.pool.open(message.node), request, message.argv[0], [])
+
+    def _send_directly(self, delivery: _Delivery) -> None:
+        assert not self.is_shared
+        dispatcher, message = self._dispatcher, delivery.message
+        is_check = message.delivery == WATCH_CHECK
+        request = dispatcher.make(message.argv, message.slot, is_check, self.jobs[0].client)
+        request.receiver = delivery
+        pool = self._pool
+        context = message.context
+        if is_check:
+            request.group = RequestGroup([[b"MULTI"], [b"EXEC"]], False)
+            request.pinned = True
+        else:
+            self._commits.append(request)
+            assert context is not None
+            if (context.db, context.protocol) != (pool.identity.db, pool.identity.protocol):
+                identity = Identity(context.user, context.password, context.protocol, context.db)
+                pool = dispatcher.find_pool(identity)
+        dispatcher.send(pool, request)
+
+    def note_commit(self, node: object) -> None:
+        """Let WAIT know that a node without synchronous replication has the clients' writes."""
+        assert isinstance(node, UpstreamNode)
+        upstream = self.masters.pool.upstreams.get(node)
+        if upstream is not None and not upstream.stream:
+            for job in self.jobs:
+                job.client.wrote[node] = upstream.last_read_ns
+
+
+class _Delivery(Receiver):
+    """Takes the reply to a message."""
+
+    def __init__(self, batch: Batch, message: Message) -> None:
+        self.batch = batch
+        self.message = message
+
+    def take(self, request: Request, wire: bytes) -> None:
+        batch, message = self.batch, self.message
+        message.origin = batch.masters.dispatcher.origin.run_id
+        if wire == DISCARDED:  # the client has been disconnected, and the status is unknown
+            batch.jobs[0].is_cancelled = True
+            wire = UNBOUND
+        if message.delivery == PINNED and message.argv[3] == WAIT and wire.startswith(QUEUED, 4):
+            timeout_ns = MAX_SHARED_LOCK_WAIT_NS if batch.is_shared else MAX_LOCK_WAIT_NS
+            request.receiver = None
+            batch.masters.wait_for_locks(message.node, request, self, timeout_ns)
+            return
+        if message.delivery == COMMITTING:
+            batch.note_commit(message.node)
+        self.finish(wire)
+
+    def take_chunks(self, request: Request, chunks: list[bytes]) -> None:
+        if self.message.delivery == CLAIM_REPLY:
+            self.batch.chunks = chunks
+            self.take(request, chunks[0])
+        else:
+            self.take(request, b"".join(chunks))
+
+    def admit(self, size: int) -> bool:
+        return self.batch.admit(size)
+
+    def finish(self, wire: bytes) -> None:
+        self.message.reply = wire
+        batch = self.batch
+        batch.missing -= 1
+        if not batch.missing:
+            batch.advance()
+
+
+async def _continue_later(delivery: _Delivery) -> None:
+    await trio.sleep(delivery.message.delay_ns / 1e9)
+    dispatcher = delivery.batch.masters.dispatcher
+    dispatcher.engine.refresh()
+    delivery.finish(b"")
+    dispatcher.flush()  # no batch of the hub is running, which would do it

@@ -1,0 +1,81 @@
+"""A client's request that is executed by a transaction, alone or together with others."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from sentrio.cluster.machine.transactions.steps import Execution, Plan, StepContext
+from sentrio.cluster.router.client import Client
+from sentrio.cluster.router.upstream.errors import DISCARDED
+from sentrio.cluster.router.upstream.request import SCRIPT_ERROR, Request
+from sentrio.node.protocol.replies import ERROR
+
+
+class Job:
+    """A request, and the function that makes its plan for each attempt.
+
+    - ``is_read``: it is a single command that changes nothing.
+    - ``may_be_slow``: it is such a read, and a node may want to leave it to a child.
+    - ``read_keys``: for a client with tracking, the keys that the last attempt has read.
+    - ``commits``: the messages of its transaction that may have changed something.
+    """
+
+    __slots__ = (
+        "client",
+        "request",
+        "make_plan",
+        "context",
+        "is_read",
+        "may_be_slow",
+        "is_cancelled",
+        "read_keys",
+        "commits",
+    )
+
+    def __init__(
+        self, client: Client, request: Request, make_plan: Callable[[Execution], Plan]
+    ) -> None:
+        self.client = client
+        self.request = request
+        self.make_plan = make_plan
+        self.context: StepContext = client.get_step_context()
+        self.is_read = False
+        self.may_be_slow = False
+        self.is_cancelled = False
+        self.read_keys: list[bytes] | None = None
+        self.commits: list[Request] | None = None
+
+    def cancel(self) -> bool:
+        """Prevent the first write. Return True if there is none. Otherwise the reply will tell."""
+        self.is_cancelled = True
+        return not self.commits
+
+    def is_abandoned(self) -> bool:
+        """Return whether the client no longer wants a reply."""
+        return self.is_cancelled or self.client.session.killed
+
+    def measure(self) -> int:
+        """Return the bytes of the request's arguments."""
+        request = self.request
+        size = 0
+        for argv in [request.argv] if request.group is None else request.group.requests:
+            for word in argv:
+                size += len(word)
+        return size
+
+    def finish(self, wire: bytes) -> None:
+        """Answer the request."""
+        if wire[0] == ERROR and wire.startswith(SCRIPT_ERROR):
+            wire = SCRIPT_ERROR + wire[1:]  # a script's own text, which must not lose the prefix
+        self.request.answer(wire if self.client.admit(len(wire)) else DISCARDED)
+        self._invalidate()
+
+    def finish_in_chunks(self, chunks: list[bytes]) -> None:
+        """Answer the request with a long reply."""
+        self.request.answer_in_chunks(chunks)
+        self._invalidate()
+
+    def _invalidate(self) -> None:
+        tracker = self.client.tracker
+        if tracker is not None and self.read_keys:
+            tracker.invalidate_keys(self.read_keys)  # no node tracks what a transaction reads

@@ -1,0 +1,123 @@
+"""The coordinators' connections to the masters.
+
+All transactions share one connection to each master, on which the router logs in as itself. A node
+answers there at once, so nothing that waits for a lock delays the request that releases it.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.cluster.machine.transactions.coordinator import AttemptFailed, CoordinatorDriver
+from sentrio.cluster.machine.transactions.messages import GRANTED, LOCKED, encode_response
+from sentrio.cluster.router.upstream.dispatcher import Dispatcher
+from sentrio.cluster.router.upstream.errors import UNBOUND
+from sentrio.cluster.router.upstream.identity import Identity
+from sentrio.cluster.router.upstream.node import UpstreamNode
+from sentrio.cluster.router.upstream.request import Receiver, Request
+
+MAX_FORGOTTEN: Final = 256  # transactions in one request
+FORGET: Final = [b"CLUSTER", b"TRANSACTION_FORGET"]
+
+
+class _LockWait:
+    """A request that its node has queued, and that is sent again when it has got its locks."""
+
+    __slots__ = ("node", "request", "receiver", "deadline_ns")
+
+    def __init__(
+        self, node: object, request: Request, receiver: Receiver, deadline_ns: int
+    ) -> None:
+        self.node = node
+        self.request = request
+        self.receiver = receiver
+        self.deadline_ns = deadline_ns
+
+
+class Masters(CoordinatorDriver):
+    """The driver of one router's coordinators. ``tokens`` has each node's last fencing token."""
+
+    def __init__(self, dispatcher: Dispatcher) -> None:
+        self.dispatcher = dispatcher
+        self.pool = dispatcher.open_pool(Identity(b"", b"", 3, 0), on_loss=self._fail_waits)
+        self.tokens: dict[object, bytes] = {}
+        self._waits: dict[bytes, _LockWait] = {}  # by the ID of the attempt
+        self._forgotten: dict[UpstreamNode, list[bytes]] = {}
+        self._secret = b"%024x" % dispatcher.engine.keyspace.random.getrandbits(96)
+        self._serial = 0
+
+    def log_in(self, user: bytes, password: bytes) -> None:
+        """Set the router's own login for new connections."""
+        self.pool.identity = Identity(user if password else b"", password, 3, 0)
+
+    def make_id(self) -> bytes:
+        """Return the ID of a new attempt."""
+        self._serial += 1
+        return b"%b%x" % (self._secret, self._serial)
+
+    def find_master(self, slot: int) -> object:
+        node = self.dispatcher.owners[slot]
+        if node is None or node.is_failed or node.silent_since_ns:
+            raise AttemptFailed(False)
+        return node
+
+    def rank(self, node: object) -> str:
+        assert isinstance(node, UpstreamNode)
+        return f"{node.node_id} {node}"
+
+    def count_slots(self, node: object) -> int:
+        assert isinstance(node, UpstreamNode)
+        return self.dispatcher.owners.count(node)
+
+    def forget(self, node: object, txid: bytes) -> None:
+        assert isinstance(node, UpstreamNode)
+        ids = self._forgotten.setdefault(node, [])
+        ids.append(txid)
+        if len(ids) >= MAX_FORGOTTEN:
+            self.post(node, FORGET + self._forgotten.pop(node), None)
+
+    def post(self, node: object, argv: list[bytes], receiver: Receiver | None) -> None:
+        """Send a request to a node once. If that fails, the receiver gets an error."""
+        assert isinstance(node, UpstreamNode)
+        request = self.dispatcher.make(argv, 0, True)
+        request.pinned = True
+        request.receiver = receiver
+        self.pool.open(node).post(request)
+
+    def send_heartbeat(self, node: object) -> None:
+        """Show a node with the next tick that the router lives."""
+        assert isinstance(node, UpstreamNode)
+        self._forgotten.setdefault(node, [])
+
+    def tick(self, now_ns: int) -> None:
+        """End waits for locks that take too long, and send heartbeats."""
+        for txid, wait in list(self._waits.items()):
+            if now_ns > wait.deadline_ns and self._end_wait(txid) is not None:
+                wait.receiver.take(wait.request, encode_response(LOCKED, 0, 0, []))
+        forgotten, self._forgotten = self._forgotten, {}
+        for master, ids in forgotten.items():
+            self.post(master, FORGET + ids, None)
+
+    def wait_for_locks(
+        self, node: object, request: Request, receiver: Receiver, timeout_ns: int
+    ) -> None:
+        """Send a queued request again when its node has granted its locks, or answer LOCKED."""
+        deadline_ns = self.dispatcher.engine.ended_ns + timeout_ns
+        self._waits[request.argv[2]] = _LockWait(node, request, receiver, deadline_ns)
+        self.pool.on_push = self._grant  # only meanwhile, since the watchdog probes such pools
+
+    def _end_wait(self, txid: bytes) -> _LockWait | None:
+        wait = self._waits.pop(txid, None)
+        if not self._waits:
+            self.pool.on_push = None
+        return wait
+
+    def _grant(self, wire: bytes) -> None:
+        wait = self._end_wait(wire[len(GRANTED) : -2])
+        if wait is not None:
+            self.post(wait.node, wait.request.argv, wait.receiver)
+
+    def _fail_waits(self, node: UpstreamNode) -> None:
+        for txid, wait in list(self._waits.items()):
+            if wait.node is node and self._end_wait(txid) is not None:
+                wait.receiver.take(wait.request, UNBOUND)

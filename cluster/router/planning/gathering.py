@@ -1,0 +1,266 @@
+"""Plans for commands that need the values of all their keys at once, such as SINTER and RENAME.
+
+Such a command runs at one shard, and the others send it their keys. The work goes to the data:
+small values are fetched first, and the shard with the most bytes in large values runs the command.
+For an intersection or a difference, the other large values are filtered before they are sent.
+Whatever the command changes in other shards' keys is sent back to them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import Final
+
+from sentrio.cluster.machine.transactions.messages import (
+    ADOPT,
+    APPLY,
+    CHECK,
+    EXISTING,
+    EXPORT,
+    FETCH,
+    GIVE,
+    READ,
+    USE,
+    StepRefused,
+    is_overwritten,
+)
+from sentrio.cluster.machine.transactions.steps import (
+    Execution,
+    Finish,
+    Plan,
+    Round,
+    Step,
+    reply_with,
+)
+from sentrio.cluster.router.encoded import NULLS, read_items, read_number, read_text
+from sentrio.cluster.router.planning.keys import find_error
+from sentrio.node.engine.command import WRITE, Command
+from sentrio.node.protocol.slots import key_slot
+from sentrio.node.services.keys.sort import SortPattern
+
+CHUNK_BYTES: Final = 512 * 1024  # of a value, so that no `proto-max-bulk-len` is too low
+MAX_SMALL_BYTES: Final = b"4096"  # a value that takes no more memory is fetched unasked
+INTEGER: Final = 58  # :
+INTERSECTIONS: Final = (b"sinter", b"zinter")  # the beginnings of the commands' names
+DIFFERENCES: Final = (b"sdiff", b"zdiff")
+
+
+class _Inputs:
+    """The keys that a command reads.
+
+    values   what has been fetched, by key; b"" for a key that does not exist
+    sizes    the bytes of the other values
+    """
+
+    __slots__ = ("keys", "values", "sizes")
+
+    def __init__(self, keys: list[bytes]) -> None:
+        self.keys = keys
+        self.values: dict[bytes, bytes] = {}
+        self.sizes: dict[bytes, int] = {}
+
+    def measure(self, key: bytes) -> int:
+        """Return the bytes of a key, roughly."""
+        return self.sizes.get(key) or len(self.values[key])
+
+
+def plan_at_one_shard(
+    execution: Execution, command: Command, argv: list[bytes], unnamed: list[bytes]
+) -> Plan:
+    """Execute a command at one shard. It may read the ``unnamed`` keys, too."""
+    named = command.keys_with_flags(argv)
+    read = [argv[at] for at, flags in named if not is_overwritten(command.name, flags)]
+    inputs = _Inputs(list(dict.fromkeys(read + unnamed)))
+    keys = list(dict.fromkeys([argv[at] for at, _ in named] + unnamed))
+    slot = key_slot(keys[0])
+    if any(execution.group(key_slot(key)) != execution.group(slot) for key in keys):
+        execution.is_private = True
+        # A command that will be denied must not move values around.
+        check = execution.make(CHECK, argv, slot)
+        targets = [argv[at] for at, _ in named if argv[at] not in read]
+        tests = [execution.make(READ, [b"EXISTS", key], key_slot(key), False) for key in targets]
+        yield from _fetch(execution, inputs, inputs.keys, [MAX_SMALL_BYTES], [check, *tests])
+        for key, test in zip(targets, tests, strict=True):
+            inputs.values.setdefault(key, EXISTING if test.reply == b":1\r\n" else b"")
+        if command.name == b"copy":
+            slot = key_slot(argv[2])  # only that shard knows the other database
+        else:
+            slot = _choose_slot(execution, inputs, slot)
+        error = yield from _fetch_large(execution, command, inputs, slot)
+        if error:
+            return reply_with(error)
+    elif not command.flags & WRITE and not unnamed:
+        return (yield from _read(execution, READ, argv, keys, []))
+    local = [key for key in keys if execution.group(key_slot(key)) == execution.group(slot)]
+    steps = _provide(execution, inputs, keys, slot, bool(unnamed))
+    if not command.flags & WRITE:
+        return (yield from _read(execution, APPLY, argv, local, steps))
+    export = execution.make(EXPORT, argv, slot)
+    export.slots = [key_slot(key) for key in local]
+    yield from execution.run([*steps, export])
+    return _adopt(execution, export)
+
+
+def plan_undeclared(execution: Execution, command: Command, argv: list[bytes]) -> Plan:
+    """Execute a module's command that declares no keys, each time with those that it lacked."""
+    execution.is_private = True
+    slot = execution.find_any_slot()
+    inputs = _Inputs([])
+    while True:
+        export = execution.make(EXPORT, argv, slot)
+        export.is_write = command.flags & WRITE != 0
+        export.is_global = True  # it follows all deferred steps
+        yield from execution.run([*_provide(execution, inputs, inputs.keys, slot, True), export])
+        items = [] if find_error([export]) else read_items(export.reply)
+        if not items or items[0] not in NULLS:
+            return _adopt(execution, export)
+        missing = list(dict.fromkeys([read_text(item) for item in items[1:]]))
+        for key in missing:
+            execution.lock(key_slot(key), export.is_write)
+        inputs.keys += missing
+        foreign = [
+            key for key in missing if execution.group(key_slot(key)) != execution.group(slot)
+        ]
+        yield from _fetch(execution, inputs, foreign, [], [])
+
+
+def plan_sort(
+    execution: Execution, command: Command, argv: list[bytes], patterns: list[SortPattern]
+) -> Plan:
+    """SORT with BY or GET: read the elements first, since they name the other keys."""
+    slot = key_slot(argv[1])
+    check = execution.make(CHECK, argv, slot)
+    listing = execution.make(READ, [b"SORT_RO", argv[1], b"BY", b"nosort"], slot, False)
+    yield from execution.run([check, listing])
+    if error := find_error([check, listing]):
+        return reply_with(error)
+    elements = [read_text(item) for item in read_items(listing.reply)]
+    keys = [each.prefix + element + each.suffix for each in patterns for element in elements]
+    for key in keys:
+        execution.lock(key_slot(key), False)
+    # Without any, the command would run where cluster mode restricts its patterns.
+    return (yield from plan_at_one_shard(execution, command, argv, keys or [argv[1]]))
+
+
+def _fetch(
+    execution: Execution, inputs: _Inputs, keys: list[bytes], limit: list[bytes], first: list[Step]
+) -> Generator[Round, None, None]:
+    """Fetch keys after the steps ``first``. ``limit`` may have the greatest size to fetch."""
+    steps = [execution.make(FETCH, [key, *limit], key_slot(key), False) for key in keys]
+    for step in steps:
+        step.may_offload = execution.may_offload and not limit
+    yield from execution.run(first + steps)
+    for key, step in zip(keys, steps, strict=True):
+        if step.reply[0] == INTEGER:
+            inputs.sizes[key] = read_number(step.reply)
+        elif find_error([step]):
+            raise StepRefused(step.reply)
+        else:
+            inputs.values[key] = b"" if step.reply in NULLS else read_text(step.reply)
+
+
+def _choose_slot(execution: Execution, inputs: _Inputs, default: int) -> int:
+    """Return a slot of the shard that has the most bytes in large values."""
+    totals: dict[object, int] = {}
+    best, best_total = default, 0
+    for key, size in inputs.sizes.items():
+        shard = execution.group(key_slot(key))
+        total = totals[shard] = totals.get(shard, 0) + size
+        if total > best_total:
+            best, best_total = key_slot(key), total
+    return best
+
+
+def _fetch_large(
+    execution: Execution, command: Command, inputs: _Inputs, slot: int
+) -> Generator[Round, None, bytes]:
+    """Fetch what the shard of ``slot`` needs of other shards' large values. Return any error."""
+    runner = execution.group(slot)
+    foreign = [key for key in inputs.sizes if execution.group(key_slot(key)) != runner]
+    probe = None  # no member that this key lacks can matter
+    if command.name.startswith(INTERSECTIONS):
+        probe = min(inputs.keys, key=inputs.measure)
+    elif command.name.startswith(DIFFERENCES):
+        probe = inputs.keys[0]
+    if probe is None or all(key == probe for key in foreign):
+        yield from _fetch(execution, inputs, foreign, [], [])
+        return b""
+    if probe in inputs.sizes:
+        yield from _fetch(execution, inputs, [probe], [], [])
+    filtered = [key for key in foreign if key != probe]
+    context, execution.context = execution.context, execution.context.allow_oom()
+    steps: list[Step] = []
+    for key in filtered:
+        steps += _make_filter(execution, command, key, inputs.values[probe])
+    execution.context = context
+    yield from execution.run(steps)
+    for key, export in zip(filtered, steps[2::3], strict=True):
+        if error := find_error([export]):
+            raise StepRefused(error)
+        reply, *changes = read_items(export.reply)
+        if read_text(reply).startswith(b"-"):
+            return read_text(reply)
+        inputs.values[key] = read_text(read_items(changes[0])[2]) if changes else b""
+    return b""
+
+
+def _make_filter(execution: Execution, command: Command, key: bytes, probe: bytes) -> list[Step]:
+    """Return three steps that export the part of a set or sorted set that is also in ``probe``."""
+    slot = key_slot(key)
+    result, members = key + b":result", key + b":members"  # given keys hide those of the shard
+    argv = [b"SINTERSTORE", result, key, members]
+    if command.name.startswith(b"z"):
+        argv = [b"ZINTERSTORE", result, b"2", key, members, b"WEIGHTS", b"1", b"0"]
+    export = execution.make(EXPORT, argv, slot, False)
+    export.is_write = False
+    return [_give(execution, result, b"", slot), _give(execution, members, probe, slot), export]
+
+
+def _give(execution: Execution, key: bytes, value: bytes, slot: int) -> Step:
+    chunks = [value[at : at + CHUNK_BYTES] for at in range(0, len(value), CHUNK_BYTES)]
+    return execution.make(GIVE, [key, *chunks], slot, False)
+
+
+def _provide(
+    execution: Execution, inputs: _Inputs, keys: list[bytes], slot: int, names_local: bool
+) -> list[Step]:
+    """Return the steps that make keys available to the next command at the shard of ``slot``."""
+    runner = execution.group(slot)
+    steps: list[Step] = []
+    local: list[bytes] = []
+    for key in keys:
+        if execution.group(key_slot(key)) == runner:
+            local.append(key)
+        else:
+            steps.append(_give(execution, key, inputs.values.get(key, b""), slot))
+    if names_local and local:
+        steps.append(execution.make(USE, local, slot, False))
+    return steps
+
+
+def _read(
+    execution: Execution, kind: bytes, argv: list[bytes], local: list[bytes], given: list[Step]
+) -> Plan:
+    """Execute a command that changes nothing at the shard of the ``local`` keys."""
+    step = execution.make(kind, argv, key_slot(local[0]))
+    step.slots = [key_slot(key) for key in local]
+    step.may_offload = execution.may_offload
+    if execution.may_offload:
+        for each in [*given, step]:
+            each.slots = step.slots  # so that they are sent together
+            execution.defer(each)  # so that no writer waits for the result
+    else:
+        yield from execution.run([*given, step])
+    return lambda: step.reply
+
+
+def _adopt(execution: Execution, export: Step) -> Finish:
+    """Send the keys that an EXPORT has changed back to their shards, and return its reply."""
+    if error := find_error([export]):
+        raise StepRefused(error)  # the results are too large, so no shard may keep its own
+    reply, *changes = read_items(export.reply)
+    for change in changes:
+        key, db, value, *events = [read_text(item) for item in read_items(change)]
+        execution.defer(_give(execution, key, value, key_slot(key)), False)
+        execution.defer(execution.make(ADOPT, [key, db, *events], key_slot(key), False), False)
+    return reply_with(read_text(reply))

@@ -1,0 +1,50 @@
+"""Makes a client's pipelined requests take effect in the order in which it sent them.
+
+Each request is linked to the client's previous one. It may be posted behind that one on the same
+connection, because a node executes a connection's requests in order, and after a refusal executes
+none until the router has acknowledged it. In every other case it waits for that request's reply.
+The dispatcher applies this rule whenever it sends a request, so the rule also holds for retries.
+
+A pipeline that keeps changing shards would then take a round trip per request. Instead, its waiting
+requests are executed as one transaction, which takes three.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.cluster.router.upstream.node import UpstreamNode
+from sentrio.cluster.router.upstream.request import Request
+
+# A transaction is worthwhile if the next LOOKAHEAD requests change shards this often.
+MIN_SHARD_CHANGES: Final = 3
+LOOKAHEAD: Final = 32
+
+
+def must_wait(request: Request, connection: object) -> bool:
+    """Return whether a request may not be posted on a connection yet (None: on none).
+
+    If so, it is passed to ``Sender.proceed`` when the earlier one has been posted or answered.
+    """
+    earlier = request.earlier = request.find_earlier()
+    if earlier is None or (connection is not None and earlier.connection is connection):
+        return False
+    assert earlier.later is None or earlier.later is request
+    earlier.later = request
+    return True
+
+
+def is_worth_a_transaction(request: Request, owners: list[UpstreamNode | None]) -> bool:
+    """Return whether a request should be executed together with those that wait behind it."""
+    changes = 0
+    for _ in range(LOOKAHEAD):
+        later = request.later
+        if later is None or not (request.may_share and later.may_share):
+            return False
+        if later.is_distributed:
+            return True
+        changes += owners[later.slot] is not owners[request.slot]
+        if changes == MIN_SHARD_CHANGES:
+            return True
+        request = later
+    return False

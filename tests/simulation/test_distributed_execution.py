@@ -1,0 +1,303 @@
+"""Requests over several shards behave as on one server, and cost what they touch.
+
+All scenarios run whole servers in virtual time. Keys tagged b and c belong to the first shard, and
+those tagged a and d to the second.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from typing import Final
+
+import pytest
+import trio
+
+from sentrio.cluster.machine.transactions.participant import MAX_OPEN_MS
+from sentrio.node.client.codec import Reply, Word
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply
+from tests.simulation.everything import Node
+from tests.simulation.test_cross_slot import get_participant
+from tests.simulation.test_exactly_once import Pipeline, Scene, count_calls, play
+from tests.workload.platform import Process
+
+# With this, any request fails that copies or moves one of the large keys.
+NO_COPIES: Final = "cluster-transaction-max-bytes 8kb"
+LARGE: Final = [b"member %d" % number for number in range(2_000)]
+# Takes the name of a queue from KEYS[1], announces that, and pushes a job there.
+DISPATCH: Final = """
+local queue = redis.call('LPOP', KEYS[1])
+redis.call('PUBLISH', 'news', queue)
+return redis.call('RPUSH', queue, 'job')
+"""
+# Writes both keys, and then reads the second one ARGV[1] times.
+LINGER: Final = """
+redis.call('RPUSH', KEYS[1], 'new')
+redis.call('SET', KEYS[2], 'new')
+for _ = 1, ARGV[1] do redis.call('EXISTS', KEYS[2]) end
+return redis.call('LRANGE', KEYS[1], -2, -1)
+"""
+
+
+async def read_counter(scene: Scene, name: str) -> int:
+    text = await scene.cluster.call(scene.router, "INFO", "router")
+    return int(text.partition(b"router_transaction_%b:" % name.encode())[2].split()[0])
+
+
+def list_keys(node: Process) -> list[bytes]:
+    """Return the keys that are stored, including any that are not committed."""
+    assert isinstance(node, Node)
+    return list(node.engine.keyspace.databases[0].keys())
+
+
+async def send_together(scene: Scene, pipelines: Sequence[Pipeline]) -> list[Reply]:
+    """Send each pipeline on a connection of its own, and return the last reply of each."""
+    replies: list[Reply] = [None] * len(pipelines)
+
+    async def send(at: int, client: AsyncConnection) -> None:
+        replies[at] = (await client.pipeline(pipelines[at]))[-1]
+
+    with ExitStack() as stack:
+        clients = [stack.enter_context(scene.connect()) for _ in pipelines]
+        for client in clients:
+            await client.call("EXISTS", "{a}", "{b}")
+        async with trio.open_nursery() as nursery:
+            for at, client in enumerate(clients):
+                nursery.start_soon(send, at, client)
+    return replies
+
+
+def test_keys_of_one_shard_need_no_transaction() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        requests: Pipeline = [
+            ("MSET", "{b}1", 1, "{c}2", 2),
+            ("SADD", "{b}set", *LARGE),
+            ("RENAME", "{b}set", "{c}set"),
+            ("RPUSH", "{b}queues", "{c}queue"),
+            ("EVAL", DISPATCH, 1, "{b}queues"),
+            *[("MULTI",), ("INCR", "{b}1"), ("INCR", "{c}2"), ("EXEC",)],
+        ]
+        replies = await client.pipeline(requests)
+        assert (replies[2], replies[4], replies[-1]) == (b"OK", 1, [2, 3])
+        assert await read_counter(scene, "batches") == 0
+        assert await client.call("WAIT", 1, 0) == 1
+        assert b"{c}set" in list_keys(scene.replica)
+
+    play(scenario, NO_COPIES)
+
+
+@pytest.mark.parametrize("is_queued", [False, True])
+def test_a_script_that_meets_a_remote_key_restarts_without_a_trace(is_queued: bool) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.call("RPUSH", "{b}queues", "{a}queue", "{a}other")
+        with scene.connect(scene.master) as subscriber:
+            await subscriber.call("PSUBSCRIBE", "[n_][e_][wk][se]*")
+            requests: list[Sequence[Word]] = [("EVAL", DISPATCH, 1, "{b}queues")]
+            if is_queued:
+                requests = [("MULTI",), *requests, ("EXEC",)]
+            *_, reply, left = await client.pipeline([*requests, ("LRANGE", "{b}queues", 0, -1)])
+            assert (reply, left) == ([1] if is_queued else 1, [b"{a}other"])
+            await trio.sleep(0.5)
+            # Each call returns the next message, or else the reply to a PING.
+            found = [(await subscriber.call("PING"))[-2:] for _ in range(3)]
+        event, message = [b"__keyevent@0__:lpop", b"{b}queues"], [b"news", b"{a}queue"]
+        assert found == [event, message, [b"pong", b""]]
+        assert count_calls(scene.replica, b"lpop") == 1
+
+    play(scenario, "notify-keyspace-events El")
+
+
+def test_a_script_is_tried_at_its_node_again_once_it_stays_there() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.call("RPUSH", "{b}queues", "{a}queue", *["{c}queue"] * 12)
+        for _ in range(13):
+            await client.call("EVAL", DISPATCH, 1, "{b}queues")
+        assert await read_counter(scene, "batches") == 9
+
+    play(scenario)
+
+
+def test_an_error_of_a_distributed_script_keeps_its_earlier_writes() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        script = "redis.call('SET', KEYS[1], 1) redis.call('SET', '{a}', 2) error('late')"
+        error, values = await client.pipeline([("EVAL", script, 1, "{b}"), ("MGET", "{b}", "{a}")])
+        assert "late" in error.text
+        assert values == [b"1", b"2"]
+
+    play(scenario)
+
+
+def test_small_changes_and_reads_move_no_large_key() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        scored: list[Word] = [word for member in LARGE for word in (2, member)]
+        await client.pipeline(
+            [
+                ("RPUSH", "{b}jobs", *LARGE),
+                ("ZADD", "{a}ranks", *scored),
+                *[("SADD", key, *LARGE) for key in ("{a}set", "{b}set")],
+                ("SADD", "{c}few", LARGE[7], "other"),
+            ]
+        )
+        take = (
+            "return redis.call('ZINCRBY', KEYS[2], 1, redis.call('LPOP', KEYS[1]))"
+        )
+        checks: list[tuple[Sequence[Word], Reply]] = [
+            (("EVAL", take, 2, "{b}jobs", "{a}ranks"), b"3"),
+            (("SINTER", "{c}few", "{a}set"), [LARGE[7]]),
+            (("SINTER", "{b}set", "{c}few", "{a}set"), [LARGE[7]]),
+            (("SDIFF", "{c}few", "{a}set", "{b}set"), [b"other"]),
+            (("ZINTER", 3, "{a}ranks", "{c}few", "{b}set", "WITHSCORES"), [LARGE[7], b"4"]),
+            (("SINTERSTORE", "{b}jobs", "{a}set", "{c}few"), 1),
+            (("ZRANGESTORE", "{c}top", "{a}ranks", -1, -1), 1),
+            (("ZRANGE", "{c}top", 0, -1), [LARGE[0]]),
+            (("SCARD", "{a}set"), len(LARGE)),
+        ]
+        for request, reply in checks:
+            assert await client.pipeline([request]) == [reply], request
+        (error,) = await client.pipeline([("SUNIONSTORE", "{c}all", "{a}set", "{b}set")])
+        assert "cluster-transaction-max-bytes" in error.text
+
+    play(scenario, NO_COPIES)
+
+
+@pytest.mark.parametrize("observer", ["KEYS", "SAVE", "BGREWRITEAOF"])
+def test_uncommitted_changes_are_hidden_and_still_commit(observer: str) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        cluster, master = scene.cluster, scene.master
+        await client.call("RPUSH", "{a}list", "old")
+
+        async def observe() -> None:
+            await cluster.wait_until(lambda: b"{b}flag" in list_keys(master))
+            if observer == "KEYS":
+                assert await cluster.call(master, "KEYS", "*flag") == []
+                return
+            await cluster.call(master, observer)
+            await trio.sleep(0.3)
+            assert get_participant(master).parts, "the script has ended too early"
+            assert isinstance(master, Node)
+            files, folder = master.open_disk()
+            paths = [f"{folder}/dump.rdb"]
+            if observer != "SAVE":
+                names = files.list_folder(f"{folder}/appendonlydir")
+                paths = [f"{folder}/appendonlydir/{name}" for name in names]
+            content = b"".join([files.read_all(path) for path in paths])
+            assert b"still" in content
+            assert b"flag" not in content
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(observe)
+            reply = await client.call("EVAL", LINGER, 2, "{a}list", "{b}flag", 1_000)
+        assert reply == [b"old", b"new"]
+        assert await client.pipeline([("GET", "{b}flag"), ("LLEN", "{a}list")]) == [b"new", 2]
+
+    play(scenario, "rdbcompression no")
+
+
+def test_a_script_has_no_time_limit() -> None:
+    """One shard has nothing to do for longer than a part may be idle."""
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        scene.simulation.set_latency(0.01)
+        began = trio.current_time()
+        assert await client.call("EVAL", LINGER, 2, "{a}list", "{b}flag", 700) == [b"new"]
+        assert trio.current_time() - began > MAX_OPEN_MS / 1000 + 1
+        assert await read_counter(scene, "retries") == 0
+
+    play(scenario)
+
+
+def test_the_rules_of_memory_are_those_of_one_server() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.pipeline([("RPUSH", "{a}jobs", 1, 2), ("SADD", "{a}set", 1)])
+        await client.call("CONFIG", "SET", "maxmemory", 1)
+        take = "return redis.call('SADD', KEYS[2], redis.call('LPOP', KEYS[1]))"
+        add = "redis.call('EXISTS', KEYS[1]) return type(redis.pcall('SADD', KEYS[2], 9))"
+        keys = 2, "{a}jobs", "{b}taken"
+        assert await client.call("EVAL", take, *keys) == 1
+        assert await client.call("EVAL", add, *keys) == b"table"
+        (error,) = await client.pipeline([("EVAL", f"#!lua\n{take}", *keys)])
+        assert error.code == "OOM"
+        assert await client.call("EVAL", f"#!lua flags=allow-oom\n{add}", *keys) == b"number"
+        assert await client.call("SMOVE", "{a}set", "{b}set", 1) == 1
+        assert await client.call("RENAME", "{a}jobs", "{b}jobs") == b"OK"
+
+    play(scenario)
+
+
+def test_all_shards_see_one_time() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        script = "for _, key in ipairs(KEYS) do redis.call('SET', key, 1, 'PX', 60000) end"
+        await client.call("EVAL", script, 2, "{a}1", "{b}1")
+        sets = [("SET", key, 1, "PX", 60_000) for key in ("{a}2", "{b}2")]
+        await client.pipeline([("MULTI",), *sets, ("EXEC",)])
+        for number in (1, 2):
+            deadlines = [await client.call("PEXPIRETIME", f"{{{tag}}}{number}") for tag in "ab"]
+            assert deadlines[0] == deadlines[1]
+
+    play(scenario)
+
+
+def test_a_key_that_expires_before_its_late_lock_restarts_the_script() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        sets = [("SET", key, 1, "PX", 200) for key in ("{a}", "{b}")]
+        await client.pipeline([("MULTI",), *sets, ("EXEC",)])
+        script = """
+            local first = redis.call('EXISTS', KEYS[1])
+            for _ = 1, 1000 do redis.call('EXISTS', KEYS[1], KEYS[2]) end
+            return {first, redis.call('EXISTS', '{b}')}
+        """
+        assert await client.call("EVAL", script, 2, "{a}", "{c}") == [0, 0]
+        assert await read_counter(scene, "retries") == 1
+
+    play(scenario)
+
+
+def test_requests_for_hot_keys_share_transactions() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        transfer: Pipeline = [("MULTI",), ("INCR", "{a}"), ("INCR", "{b}"), ("EXEC",)]
+        script = "return {redis.call('INCR', KEYS[1]), redis.call('INCR', KEYS[2])}"
+        replies = await send_together(scene, [transfer, [("EVAL", script, 2, "{a}", "{b}")]] * 6)
+        assert sorted(replies) == [[count, count] for count in range(1, 13)]
+        assert await read_counter(scene, "batches") <= 12 + 3  # each connection has had one before
+        assert await read_counter(scene, "retries") == 0
+
+    play(scenario)
+
+
+def test_a_refused_request_does_not_fail_its_batch() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.pipeline([("SADD", key, *LARGE) for key in ("{a}set", "{b}set")])
+        transfer: Pipeline = [("MULTI",), ("INCR", "{a}"), ("INCR", "{b}"), ("EXEC",)]
+        union: Pipeline = [("SUNIONSTORE", "{c}all", "{a}set", "{b}set")]
+        replies = await send_together(scene, [transfer, transfer, union, transfer, transfer])
+        assert isinstance(replies.pop(2), ErrorReply)
+        assert sorted(replies) == [[count, count] for count in range(1, 5)]
+
+    play(scenario, NO_COPIES)
+
+
+def test_a_pipeline_over_two_shards_takes_few_transactions() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        requests = [(name, key) for _ in range(15) for name in ("INCR", "GET") for key in "ab"]
+        replies = await client.pipeline(requests)
+        assert replies == [n for count in range(1, 16) for n in [count] * 2 + [b"%d" % count] * 2]
+        assert await read_counter(scene, "batches") == 1
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("loss", [Scene.lose_replies, Scene.lose_writes])
+def test_a_pipeline_keeps_its_order_across_a_failover(loss: Callable[[Scene], None]) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        other = scene.cluster.second[0]
+
+        def check_order() -> None:
+            assert count_calls(scene.replica, b"incr") >= 1, "the job is there before its data"
+
+        scene.cluster.when(other, lambda: b"{a}jobs" in list_keys(other), check_order)
+        loss(scene)
+        requests = [("INCR", "{b}data"), ("RPUSH", "{a}jobs", 1)] * 4
+        assert await scene.send_and_kill(client, requests) == [1, 1, 2, 2, 3, 3, 4, 4]
+
+    play(scenario)
