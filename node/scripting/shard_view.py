@@ -23,10 +23,6 @@ def needs_other_shards(cluster: ClusterView, name: bytes, argv: list[bytes]) -> 
     """Return whether a command concerns all keys, some of which may be another shard's."""
     if name not in ALL_KEYS_COMMANDS:
         return False
-    pattern = argv[1] if name == b"keys" else b""
-    if name == b"scan":
-        for at in range(2, len(argv) - 1, 2):
-            if argv[at].lower() == b"match":
-                pattern = argv[at + 1]
-    prefix = _TAGGED_PREFIX.match(pattern)
+    # SCAN needs the router even with a hash tag, because their cursors differ.
+    prefix = _TAGGED_PREFIX.match(argv[1]) if name == b"keys" else None
     return prefix is None or cluster.is_foreign(prefix[0])

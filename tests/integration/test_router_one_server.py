@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import itertools
 import re
 from collections.abc import Iterator
 from functools import partial
@@ -107,14 +108,30 @@ def test_swapdb_names_its_remedy_everywhere(client: Client) -> None:
 
 
 @pytest.mark.parametrize(
-    "words", ["DBSIZE", "FLUSHDB", "RANDOMKEY", "KEYS *", "KEYS *{a}", "SCAN 0", "KEYS {b}*"]
+    ("words", "count"),
+    [("DBSIZE", 3), ("KEYS *", 3), ("KEYS *{a}", 1), ("KEYS {b}*", 2), ("KEYS {a}*", 1)],
 )
-def test_a_script_at_a_node_does_not_take_a_shard_for_all(client: Client, words: str) -> None:
-    script = "return redis.call(unpack(ARGV))"
+def test_a_script_with_a_hash_tag_sees_all_shards(client: Client, words: str, count: int) -> None:
+    # Each case has a script of its own, so that each is tried at the node first.
+    script = f"local r = redis.call(unpack(ARGV)) return tonumber(r) or #r -- {words}"
     client("MSET", "{a}1", 1, "{b}1", 1, "{b}{a}", 1)
-    assert b"Call it without keys" in get_error(client("EVAL", script, 1, "{a}", *words.split()))
-    assert client("EVAL", script, 1, "{a}", "KEYS", "{a}*") == [b"{a}1"]
-    assert client("EVAL", script, 0, "DBSIZE") == 3
+    assert client("EVAL", script, 1, "{a}", *words.split()) == count
+
+
+def test_a_scripts_cursor_is_valid_wherever_the_script_runs(client: Client) -> None:
+    script = "return redis.call('SSCAN', KEYS[1], ARGV[1], 'COUNT', 50)"
+    members = [b"m%d" % number for number in range(600)]
+    client("SADD", "a", *members)
+    cursor, found = b"0", []
+    for other in itertools.cycle(["a", "b"]):
+        reply = client("EVAL", script, 2, "a", other, cursor)
+        assert isinstance(reply, list)
+        cursor, page = reply
+        assert isinstance(page, list)
+        found += page
+        if cursor == b"0":
+            break
+    assert set(found) == set(members)
 
 
 def test_a_script_without_keys_sees_all_shards(client: Client) -> None:

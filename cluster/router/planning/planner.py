@@ -139,6 +139,15 @@ class Planner:
             execution.context = context
 
     def _scan(self, execution: Execution, command: Command, argv: list[bytes]) -> Finish:
+        if execution.is_in_script and (command.name != b"scan" or self._dispatcher.has_one_shard):
+            # The script's next run may be at the node, which knows only its own cursors.
+            if command.name != b"scan":
+                return _defer(execution, command, argv, key_slot(argv[1]))
+            execution.lock_shard(0, False)
+            whole = execution.make(READ, argv, 0)
+            whole.is_global = True
+            execution.defer(whole)
+            return lambda: whole.reply
         scan = ScanStep(self._dispatcher, command, argv)
         step = execution.make(READ, scan.argv, scan.slot)
         if command.name == b"scan":

@@ -278,6 +278,7 @@ class ScriptPlans:
         runner = self._idle.pop() if self._idle else ScriptRunner(self._engine)
         self._running[runner] = None
         context = execution.context
+        execution.is_in_script = True
         try:
             runner.memory_limit = source[1]
             script = runner.compile(source[0], argv[1] if is_function else b"")
@@ -300,6 +301,7 @@ class ScriptPlans:
             return reply_with(encode_error(error.text))
         finally:
             execution.context = context
+            execution.is_in_script = False
             runner.abandon()
             del self._running[runner]
             if len(self._idle) < MAX_IDLE_RUNNERS:
