@@ -214,12 +214,20 @@ module = Module("dealer")
 def deal(ctx: Context, hand: Key, deck: Key) -> bytes:
     card = ctx.call("SPOP", deck)
     ctx.call("RPUSH", hand, card)
+    ctx.call("PUBLISH", "table", card)
     return card
 
 @module.command("join", write=True)
 def join(ctx: Context, streams: list[Key]) -> None:
     for stream in streams:
         ctx.call("XGROUP", "CREATE", stream, "players", 0)
+
+@module.command("discard-all", write=True)
+def discard_all(ctx: Context, players: list[bytes]) -> int:
+    ctx.call("PUBLISH", "table", "cleared")
+    for player in players:
+        ctx.call("RPUSH", "pile", ctx.call("LPOP", player))
+    return ctx.call("LLEN", "pile")
 """
 
 
@@ -243,3 +251,23 @@ def test_a_write_to_two_shards_is_executed_once(tmp_path: Path) -> None:
             call("XADD", stream, "*", "card", 1)
         call("JOIN", "a", "b")
         assert [len(call("XINFO", "GROUPS", stream)) for stream in "ab"] == [1, 1]
+
+
+def test_a_command_publishes_and_finds_keys_on_all_shards(tmp_path: Path) -> None:
+    (tmp_path / "dealer.py").write_text(DEALER)
+    directives = {"loadmodule": tmp_path / "dealer.py"}
+    with (
+        Cluster(shards=2, replicas=0, sentinels=0, directives=directives) as cluster,
+        Client(cluster.router) as subscriber,
+    ):
+        call = cluster.router.call
+        subscriber("SUBSCRIBE", "table")
+        call("SADD", "b", "ace")
+        call("RPUSH", "c", "king", "queen")
+        assert call("DEAL", "a", "b") == "ace"
+        assert subscriber.read() == [b"message", b"table", b"ace"]
+        assert call("DISCARD-ALL", "c", "a", "c") == 3
+        assert subscriber.read() == [b"message", b"table", b"cleared"]
+        assert call("LRANGE", "pile", 0, -1) == ["king", "ace", "queen"]
+        assert call("EXISTS", "a", "b", "c") == 0
+        assert subscriber("PING") == [b"pong", b""]
