@@ -19,9 +19,9 @@ from __future__ import annotations
 
 from typing import Final
 
-REFUSED: Final = b"REFUSED "
-UNCONFIRMED: Final = b"UNCONFIRMED "
-NOREPLY: Final = b"NOREPLY "
+REFUSED: Final[bytes] = b"REFUSED "
+UNCONFIRMED: Final[bytes] = b"UNCONFIRMED "
+NOREPLY: Final[bytes] = b"NOREPLY "
 
 
 # Any server.
@@ -144,7 +144,7 @@ TOO_MANY_SLOW_READS: Final = (
     b"REFUSED Other slow reads have kept the node busy for router-timeout. Send fewer at a time, "
     b"or raise slow-read-max-children."
 )
-CONNECTION_KEEPS_CLOSING: Final = (
+CONNECTION_KEEPS_CLOSING: Final[bytes] = (
     b"REFUSED The node has closed the connection several times instead of replying. The request or "
     b"its reply may exceed a limit of the node: see its log."
 )
@@ -169,7 +169,7 @@ RULES_UNREADABLE: Final = (
     b"REFUSED The router cannot read this user's rights. Give its masteruser +acl|getuser. The "
     b"node has replied: %b"
 )
-NODE_IS_FULL: Final = (
+NODE_IS_FULL: Final[bytes] = (
     b"REFUSED A node has reached its maxclients, and accepts no connection from the router. Raise "
     b"that limit."
 )

@@ -196,6 +196,7 @@ class Watch:
         self._offsets[node] = offset
         if zlib.crc32(b"%d" % offset) % SAMPLE:
             return
+        node.keyspace.hide_uncommitted()  # as a snapshot does
         data = describe_data(node.keyspace)
         name, expected = self._seen.setdefault((node.history.id, offset), (node.name, data))
         if expected is not data:

@@ -139,9 +139,7 @@ def test_small_changes_and_reads_move_no_large_key() -> None:
                 ("SADD", "{c}few", LARGE[7], "other"),
             ]
         )
-        take = (
-            "return redis.call('ZINCRBY', KEYS[2], 1, redis.call('LPOP', KEYS[1]))"
-        )
+        take = "return redis.call('ZINCRBY', KEYS[2], 1, redis.call('LPOP', KEYS[1]))"
         checks: list[tuple[Sequence[Word], Reply]] = [
             (("EVAL", take, 2, "{b}jobs", "{a}ranks"), b"3"),
             (("SINTER", "{c}few", "{a}set"), [LARGE[7]]),

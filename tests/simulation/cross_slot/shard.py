@@ -197,6 +197,4 @@ class Shard:
             resolved = asker.resolved
             asker.learn(slot, txid, state, self._world.now_ms)
             outcome = state.partition(" ")[0]
-            self._world.counts[f"resolved as {outcome}"] += (
-                asker.resolved - resolved
-            )
+            self._world.counts[f"resolved as {outcome}"] += asker.resolved - resolved
