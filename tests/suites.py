@@ -48,7 +48,7 @@ QUICK: Final = (
     "unit",
 )
 # Files with single tests that take minutes. At the end of a run, they would leave cores idle.
-LONGEST_FILES: Final = (
+SLOWEST_FILES: Final = (
     "test_compose.py",
     "test_command_lines.py",
     "test_soak.py",
@@ -130,13 +130,13 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             is_wanted = not (config.getoption("skip_quick") and is_quick(item))
         (kept if is_wanted else left_out).append(item)
     config.hook.pytest_deselected(items=left_out)
-    items[:] = put_longest_first(kept, getattr(config, "workerinput", {}).get("workercount", 1))
+    items[:] = put_slowest_first(kept, getattr(config, "workerinput", {}).get("workercount", 1))
 
 
-def put_longest_first(items: list[pytest.Item], workers: int) -> list[pytest.Item]:
-    """Move each of LONGEST_FILES to where a worker begins. xdist gives each an equal range."""
-    ordered = [item for item in items if item.path.name not in LONGEST_FILES]
-    for number, name in enumerate(LONGEST_FILES):
+def put_slowest_first(items: list[pytest.Item], workers: int) -> list[pytest.Item]:
+    """Move each of SLOWEST_FILES to where a worker begins. xdist gives each an equal range."""
+    ordered = [item for item in items if item.path.name not in SLOWEST_FILES]
+    for number, name in enumerate(SLOWEST_FILES):
         start = -(-len(items) * min(number, workers - 1) // workers)
         ordered[start:start] = [item for item in items if item.path.name == name]
     return ordered

@@ -122,13 +122,15 @@ def test_a_scripts_cursor_is_valid_wherever_the_script_runs(client: Client) -> N
     script = "return redis.call('SSCAN', KEYS[1], ARGV[1], 'COUNT', 50)"
     members = [b"m%d" % number for number in range(600)]
     client("SADD", "a", *members)
-    cursor, found = b"0", []
+    cursor = b"0"
+    found: list[Reply] = []
     for other in itertools.cycle(["a", "b"]):
         reply = client("EVAL", script, 2, "a", other, cursor)
         assert isinstance(reply, list)
-        cursor, page = reply
-        assert isinstance(page, list)
-        found += page
+        assert isinstance(reply[0], bytes)
+        assert isinstance(reply[1], list)
+        cursor = reply[0]
+        found += reply[1]
         if cursor == b"0":
             break
     assert set(found) == set(members)

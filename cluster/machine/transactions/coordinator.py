@@ -223,7 +223,7 @@ class Coordinator(Execution):
         return [shard.node for shard in self.shards.values() if shard.is_open]
 
     def keep_alive(self) -> Round:
-        """Return messages that keep undecided parts from timing out. Their replies do not matter."""
+        """Return messages that keep undecided parts from timing out. They need no reply."""
         messages: Round = []
         for shard in self.shards.values():
             if shard.is_started and shard.is_open and not self._may_be_committed:

@@ -71,7 +71,7 @@ def never_ask(shard: Shard, questions: list[tuple[int, bytes]]) -> None:
 # With the first seed that has shown each bug. If the world changes, later ones are tried.
 BUGS: Final = [
     (Shard, "encode", hide_token, TORN, 129),
-    (Shard, "encode", trust_readers, "not strictly serializable", 90),
+    (Shard, "encode", trust_readers, "not strictly serializable", 452),
     (Shard, "ask", abort_alone, TORN, 2),
     (Shard, "may_give_away", move_with_decision, TORN, 17),
     (Shard, "hold", reply_at_once, "not atomic|is lost", 1),
