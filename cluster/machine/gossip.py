@@ -16,6 +16,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine import message
+from sentrio.cluster.machine.interest.updates import Update, decode_update, encode_update
 from sentrio.cluster.machine.message import Address, GossipEntry, Packet
 from sentrio.cluster.machine.state import (
     ADDRESSES,
@@ -192,7 +193,7 @@ class GossipProtocol:
         packet.gossip = self._choose_gossip(node)
         if node is not None and node.flags & EXTENSIONS:
             self._add_extensions(packet, node)
-        packet.mflags |= message.MFLAG_EXT_DATA | message.MFLAG_ADDRESSES
+        packet.mflags |= message.MFLAG_EXT_DATA | message.MFLAG_ADDRESSES | message.MFLAG_INTEREST
         machine.send(link, packet)
 
     def broadcast_pong(self) -> None:
@@ -208,16 +209,26 @@ class GossipProtocol:
             if node is not myself and node.is_replica and node.link is not None:
                 self.ping(node.link, message.PONG)
 
-    def publish(self, channel: bytes, text: bytes, sharded: bool) -> None:
-        """Send a published message to all nodes, or to this node's shard if it is ``sharded``."""
-        machine = self._machine
-        packet = self.packet(message.PUBLISHSHARD if sharded else message.PUBLISH)
+    def publish(
+        self, channel: bytes, text: bytes, nodes: list[ClusterNode], type: int = message.PUBLISH
+    ) -> None:
+        """Send a published message to these nodes."""
+        packet = self.packet(type)
         packet.channel = channel
         packet.message = text
-        if sharded:
-            machine.multicast(packet, self._state.shard_of(machine.myself))
-        else:
-            machine.broadcast(packet)
+        self._machine.multicast(packet, nodes)
+
+    def publish_in_shard(self, channel: bytes, text: bytes) -> None:
+        """Send a message for a shard channel to the other nodes of this node's shard."""
+        nodes = self._state.shard_of(self._machine.myself)
+        self.publish(channel, text, nodes, message.PUBLISHSHARD)
+
+    def send_update(self, link: ClusterLink, update: Update) -> None:
+        """Send an update about subscriptions."""
+        packet = self.packet(message.MODULE)
+        packet.payload_type = message.PAYLOAD_INTEREST
+        packet.message = encode_update(update)
+        self._machine.send(link, packet)
 
     def packet(self, type: int) -> Packet:
         """Make a packet with the header that all types have (``clusterBuildMessageHdr``)."""
@@ -314,6 +325,8 @@ class GossipProtocol:
         kind = packet.type
         if kind <= message.MEET:
             self._process_ping(link, packet, sender)
+            if packet.mflags & message.MFLAG_INTEREST and _is_identified(link):
+                (machine.announcer if link.inbound else machine.forwarder).attach(link)
         elif sender is None or sender is state.myself:
             return
         elif kind == message.FAIL:
@@ -326,12 +339,26 @@ class GossipProtocol:
             machine.election.count_vote(sender, packet)
         elif kind == message.MFSTART:
             machine.manual_failover.pause_for(sender)
+        elif kind == message.MODULE and packet.payload_type == message.PAYLOAD_INTEREST:
+            self._process_update(link, packet.message)
         elif kind == message.MODULE and packet.message:
             machine.anti_entropy.process(link, sender, packet.message)
         elif kind == message.UPDATE:
             about = state.find(packet.subject)
             if about is not None and about is not state.myself:
                 machine.ownership.process_update(about, packet.subject_epoch, packet.subject_slots)
+
+    def _process_update(self, link: ClusterLink, payload: bytes) -> None:
+        """Process an update about subscriptions. The direction of the link tells who sends it."""
+        machine = self._machine
+        try:
+            update = decode_update(payload)
+        except message.Malformed:
+            machine.counts.malformed += 1
+            machine.drop_link(link)  # without this update, the link's filter would be wrong
+            return
+        if _is_identified(link):
+            (machine.announcer if link.inbound else machine.forwarder).process(link, update)
 
     def _sender(self, link: ClusterLink, packet: Packet) -> ClusterNode | None:
         """Return the sender of a packet, or None if it is unknown (``getNodeFromLinkAndMsg``)."""
@@ -606,3 +633,8 @@ class GossipProtocol:
         elif sender.master is None or not sender.master.shard:
             sender.shard = shard
         self._machine.save()
+
+
+def _is_identified(link: ClusterLink) -> bool:
+    """Return whether a link is open, and leads to a known node."""
+    return link.open and link.node is not None and not link.node.in_handshake

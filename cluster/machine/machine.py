@@ -28,6 +28,7 @@ The parts:
 - :mod:`.slot_moves`: slots that move with all their keys
 - :mod:`.shard_slots`: slots under synchronous replication
 - :mod:`.anti_entropy`: settings and routers, which all nodes share
+- :mod:`.interest`: which nodes get a published message
 
 Behaviour follows ``cluster.c`` of Redis 7.2 and the cluster specification.
 """
@@ -41,6 +42,8 @@ from sentrio.cluster.machine.anti_entropy import AntiEntropy
 from sentrio.cluster.machine.election import Election
 from sentrio.cluster.machine.failure import FailureDetector
 from sentrio.cluster.machine.gossip import GossipProtocol
+from sentrio.cluster.machine.interest.announcer import Announcer
+from sentrio.cluster.machine.interest.forwarder import Forwarder
 from sentrio.cluster.machine.manual_failover import ManualFailover
 from sentrio.cluster.machine.message import Packet, encode
 from sentrio.cluster.machine.ownership import Ownership
@@ -250,6 +253,8 @@ class Machine:
         self.slot_moves = SlotMoves(self, migration_driver)
         self.shard = ShardSlots(self, shard_driver or ShardDriver())
         self.anti_entropy = AntiEntropy(self)
+        self.announcer = Announcer(self)
+        self.forwarder = Forwarder(self)
 
     @property
     def myself(self) -> ClusterNode:
@@ -319,20 +324,15 @@ class Machine:
         self.now = now
         link.open = True
         if not link.inbound:
+            self.forwarder.note_new_link()
             self.gossip.send_first_ping(link)
 
     def link_lost(self, link: ClusterLink, now: int) -> None:
         """Note that a link has been disconnected, or could not be connected."""
         self.now = now
-        link.open = False
-        node = link.node
-        if node is not None:
-            if node.link is link:
-                node.link = None
-            if node.inbound is link:
-                node.inbound = None
-        elif not link.inbound:
+        if link.node is None and not link.inbound:
             raise AssertionError("an outbound link without a node")
+        self._forget_link(link)
 
     def tick(self, now: int) -> None:
         """Do the periodic work, ten times a second (``clusterCron``)."""
@@ -349,6 +349,7 @@ class Machine:
             ahead = interval
         self.gossip.ping_silent_nodes(ahead)
         self.failures.mark_unresponsive()
+        self.forwarder.advance()
         self.manual_failover.check_timeout()
         if self.myself.is_replica:
             master = self.myself.master
@@ -407,6 +408,10 @@ class Machine:
         """Close a link that the protocol no longer needs."""
         if link is None:
             return
+        self._forget_link(link)
+        self.driver.close_link(link)
+
+    def _forget_link(self, link: ClusterLink) -> None:
         link.open = False
         node = link.node
         if node is not None:
@@ -414,7 +419,8 @@ class Machine:
                 node.link = None
             if node.inbound is link:
                 node.inbound = None
-        self.driver.close_link(link)
+        self.announcer.detach(link)
+        self.forwarder.detach(link)
 
     # Operators' commands. The caller has checked the arguments.
 

@@ -14,7 +14,8 @@ All numbers are big-endian. Texts of fixed width are padded with zero bytes.
 - UPDATE: a config epoch, a node's name, and the node's slots.
 - FAILOVER_AUTH_REQUEST, FAILOVER_AUTH_ACK, MFSTART: an empty body.
 - MODULE: a module's ID, the length and type of its payload, and the payload. Our nodes exchange the
-  shared table under an ID of their own (:mod:`.anti_entropy`), and ignore those of other modules.
+  shared table (:mod:`.anti_entropy`) and their subscriptions (:mod:`.interest`) under an ID of
+  their own, and ignore those of other modules.
 
 :func:`decode` is strict: the length in the header must match the content, names must be valid, and
 the sender's address must be one that can be looked up. It skips extensions of unknown types. It
@@ -54,6 +55,7 @@ TYPE_NAMES: Final = (
 MFLAG_PAUSED: Final = 1 << 0  # the sender has paused its clients for a manual failover
 MFLAG_FORCEACK: Final = 1 << 1  # a manual failover: vote even if the master is up
 MFLAG_EXT_DATA: Final = 1 << 2  # the sender understands extensions
+MFLAG_INTEREST: Final = 1 << 22  # the sender understands PAYLOAD_INTEREST (Sentrio only)
 MFLAG_ADDRESSES: Final = 1 << 23  # the sender understands EXTENSION_ADDRESSES (Sentrio only)
 
 EXTENSION_HOSTNAME: Final = 0
@@ -68,6 +70,8 @@ EXTENSION_ADDRESSES: Final = 0x5E17  # the text of the sender's ClientAddresses
 EXTENSION_DIGEST: Final = 0x5E18  # of the sender's shared table, sent like EXTENSION_ADDRESSES
 
 MODULE_ID: Final = b"Sentrio\0"
+PAYLOAD_TABLE: Final = 0
+PAYLOAD_INTEREST: Final = 1
 
 NAME_LENGTH: Final = 40
 NO_NAME: Final = bytes(NAME_LENGTH)
@@ -80,7 +84,7 @@ _EXTENSION: Final = struct.Struct(">IHxx")
 _FORGOTTEN: Final = struct.Struct(">40sQ")
 _PORT: Final = struct.Struct(">H6x")
 _LENGTHS: Final = struct.Struct(">II")
-_MODULE: Final = struct.Struct(">8sIx")
+_MODULE: Final = struct.Struct(">8sIB")
 _UPDATE: Final = struct.Struct(">Q40s2048s")
 
 HEADER_SIZE: Final = _HEADER.size
@@ -175,6 +179,7 @@ class Packet:
         "subject",
         "channel",
         "message",
+        "payload_type",
         "subject_epoch",
         "subject_slots",
     )
@@ -219,6 +224,7 @@ class Packet:
         # PUBLISH and PUBLISHSHARD. MODULE has only a message, which is empty for other modules.
         self.channel = b""
         self.message = b""
+        self.payload_type = PAYLOAD_TABLE  # of MODULE
 
     def swap_ports(self) -> None:
         """Exchange the ports with and without TLS, as nodes with `tls-cluster` send them."""
@@ -259,7 +265,7 @@ def encode(packet: Packet) -> bytes:
     elif packet.type == UPDATE:
         body = _UPDATE.pack(packet.subject_epoch, packet.subject.encode(), packet.subject_slots)
     elif packet.type == MODULE and packet.message:
-        body = _MODULE.pack(MODULE_ID, len(packet.message)) + packet.message
+        body = _MODULE.pack(MODULE_ID, len(packet.message), packet.payload_type) + packet.message
     else:
         body = b""
     return (
@@ -406,7 +412,8 @@ def decode(data: bytes) -> Packet:
         _expect(data, 0)
     elif kind != MODULE:
         raise Malformed(f"unknown type {kind}")
-    elif data.startswith(MODULE_ID, HEADER_SIZE):
+    elif data.startswith(MODULE_ID, HEADER_SIZE) and len(data) >= HEADER_SIZE + _MODULE.size:
+        packet.payload_type = _MODULE.unpack_from(data, HEADER_SIZE)[2]
         packet.message = data[HEADER_SIZE + _MODULE.size :]
     return packet
 

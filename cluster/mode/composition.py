@@ -24,6 +24,7 @@ from sentrio.cluster.mode.modules.component import ClusterShards
 from sentrio.cluster.mode.node_view import NodeView
 from sentrio.cluster.mode.sharing.routers import RouterRegistry
 from sentrio.cluster.mode.sharing.settings import SettingsCommand, SharedSettings
+from sentrio.cluster.mode.subscriptions import AnnouncedSubscriptions
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.guards import STAGE_ROUTE
 
@@ -69,6 +70,7 @@ def install_mode(server: Server, node: NodeComponents) -> list[Component]:
         cluster.shard_log,
         completions,
         messages,
+        AnnouncedSubscriptions(cluster, node.pubsub),
         cluster.transactions,
         SentKeys(cluster, node.migration),
         open_slots,

@@ -39,10 +39,13 @@ class HeldMessages(Component):
 
     def publish(self, channel: bytes, text: bytes, is_sharded: bool) -> None:
         """Send a message to the other nodes, once all changes so far are committed."""
+        cluster = self._cluster
+        if not is_sharded and cluster.machine.forwarder.is_unwanted(channel, cluster.now()):
+            return
         size = len(channel) + len(text) + MESSAGE_OVERHEAD_BYTES
         # A script goes on after its master has been replaced, and still marks its replies.
         if not self.engine.marks_replies and not self._size:
-            self._cluster.machine.gossip.publish(channel, text, is_sharded)
+            self._send(channel, text, is_sharded)
         elif self._size > MAX_HELD_BYTES:
             self._dropped += 1
         else:
@@ -50,6 +53,13 @@ class HeldMessages(Component):
             self._messages.append((term, channel, text, is_sharded))
             self._size += size
             self._arrived.set()
+
+    def _send(self, channel: bytes, text: bytes, is_sharded: bool) -> None:
+        machine = self._cluster.machine
+        if is_sharded:
+            machine.gossip.publish_in_shard(channel, text)
+        else:
+            machine.forwarder.forward(channel, text, self._cluster.now())
 
     async def run(self) -> None:
         sync = self._sync
@@ -63,7 +73,7 @@ class HeldMessages(Component):
             for term, channel, text, is_sharded in messages:
                 self._size -= len(channel) + len(text) + MESSAGE_OVERHEAD_BYTES
                 if (is_committed and term is committed) or term is NO_COMMIT or not sync.is_enabled:
-                    self._cluster.machine.gossip.publish(channel, text, is_sharded)
+                    self._send(channel, text, is_sharded)
                 else:
                     self._dropped += 1
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sentrio.cluster.mode.endpoints import find_internal_address
+from sentrio.node.engine.proxies import serves_router
 from sentrio.node.protocol.slots import key_slot
 
 if TYPE_CHECKING:
@@ -49,6 +50,11 @@ class NodeView:
     def publish(self, argv: list[bytes]) -> None:
         if len(self._state.nodes) > 1:
             self._messages.publish(argv[1], argv[2], argv[0].lower() == b"spublish")
+
+    def count_receivers(self, publisher: Session, channel: bytes) -> int:
+        if len(self._state.nodes) == 1 or not serves_router(publisher):
+            return 0
+        return self._cluster.machine.forwarder.count_subscribers(channel)
 
     def count_links(self) -> int:
         # As Redis counts them: one link in each direction to each other node.

@@ -19,7 +19,6 @@ from sentrio.node.engine.command import READONLY, Command
 from sentrio.node.engine.session import GATE_NO_TOUCH
 from sentrio.node.protocol.resp import NO_REPLY, Reply
 from sentrio.node.protocol.retries import CLUSTER_FAULTS
-from sentrio.node.protocol.slots import SLOTS
 from sentrio.node.server.connection import Connection
 
 # A client's *window* is the number of its requests that may be unanswered. Reply sizes are unknown
@@ -118,7 +117,9 @@ class Client(Sender):
         self.password = b""
         self.blocking_pool: Pool | None = None
         self.is_admitted = False
-        self.home_slot = connection.session.id * 101 % SLOTS
+        # The same for all clients of all routers, so that publishers and subscribers meet at one
+        # node. A message then needs no hop on the bus, and its number of receivers is exact.
+        self.home_slot = 0
         self.pubsub_pool: Pool | None = None
         self.pubsub_node: UpstreamNode | None = None
         self.tracker: ClientTracker | None = None

@@ -40,6 +40,12 @@ class ClusterView(Protocol):
     def publish(self, argv: list[bytes]) -> None:
         """Pass a PUBLISH or SPUBLISH on to the other nodes."""
 
+    def count_receivers(self, publisher: Session, channel: bytes) -> int:
+        """Return how many receivers at other nodes count in the reply to a client's PUBLISH.
+
+        Only a router's clients expect them to count. Redis Cluster leaves them out.
+        """
+
     def count_links(self) -> int:
         """Return the number of links of the cluster bus, for INFO."""
 

@@ -135,6 +135,11 @@ class PubSub(Component):
         self._config = server.config
         # Called with a shard channel, a message and how many clients get it.
         self.on_shard_message: list[Callable[[bytes, bytes, int], None]] = []
+        # Called with a client that has joined or left, the name of a channel or a pattern, whether
+        # it is a pattern, and its current subscribers.
+        self.on_change: list[Callable[[Session, bytes, bool, Subscribers], None]] = []
+        # Called with a client before its SUBSCRIBE or PSUBSCRIBE is confirmed.
+        self.on_subscribed: list[Callable[[Session], None]] = []
         self._events: EventPublisher | None = None  # set while keyspace events are enabled
         self.engine.tentative.count_subscribers = self._count_receivers
         self._config.on_change("notify-keyspace-events", self._configure)
@@ -239,6 +244,8 @@ class PubSub(Component):
             session.subscriptions.channels[channel] = None
             self.channels.setdefault(channel, {})[session] = None
             begin_subscription(session, channel)
+            for notify in self.on_change:
+                notify(session, channel, False, self.channels[channel])
 
     def unsubscribe(self, session: Session, channel: bytes) -> None:
         """Unsubscribe a client from a channel."""
@@ -246,6 +253,8 @@ class PubSub(Component):
             del session.subscriptions.channels[channel]
             _remove(self.channels, channel, session)
             end_subscription(session, channel)
+            for notify in self.on_change:
+                notify(session, channel, False, self.channels.get(channel, {}))
 
     def subscribe_pattern(self, session: Session, text: bytes) -> None:
         """Subscribe a client to all channels that match a pattern."""
@@ -256,6 +265,8 @@ class PubSub(Component):
                 pattern = self.patterns[text] = Pattern(text)
             pattern.subscribers[session] = None
             begin_subscription(session, text)
+            for notify in self.on_change:
+                notify(session, text, True, pattern.subscribers)
 
     def unsubscribe_pattern(self, session: Session, text: bytes) -> None:
         """Unsubscribe a client from a pattern."""
@@ -266,6 +277,8 @@ class PubSub(Component):
             if not pattern.subscribers:
                 del self.patterns[text]
             end_subscription(session, text)
+            for notify in self.on_change:
+                notify(session, text, True, pattern.subscribers)
 
     def subscribe_shard(self, session: Session, channel: bytes) -> None:
         """Subscribe a client to a shard channel."""
@@ -321,6 +334,8 @@ class PubSub(Component):
         for channel in argv[1:]:
             self.subscribe(ctx, channel)
             replies.append(confirm(ctx, b"subscribe", channel, ctx.subscriptions.count))
+        for notify in self.on_subscribed:
+            notify(ctx)
         return answer(ctx, replies)
 
     @GROUP.command(
@@ -357,6 +372,8 @@ class PubSub(Component):
         for text in argv[1:]:
             self.subscribe_pattern(ctx, text)
             replies.append(confirm(ctx, b"psubscribe", text, ctx.subscriptions.count))
+        for notify in self.on_subscribed:
+            notify(ctx)
         return answer(ctx, replies)
 
     @GROUP.command(
@@ -436,11 +453,14 @@ class PubSub(Component):
         syntax="channel message",
     )
     def publish_command(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return how many times the message was sent on this server."""
+        """Return how many times the message was sent: on this server, or for a router on all."""
         if self.engine.keyspace.undo_log is not None:
-            return self._hold_back(ctx, argv)
-        self._propagate(ctx, argv)
-        return self.publish(argv[1], argv[2])
+            count = self._hold_back(ctx, argv)
+        else:
+            self._propagate(ctx, argv)
+            count = self.publish(argv[1], argv[2])
+        cluster = self.engine.cluster
+        return count if cluster is None else count + cluster.count_receivers(ctx, argv[1])
 
     @GROUP.command(
         "spublish",

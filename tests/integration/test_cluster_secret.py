@@ -13,7 +13,7 @@ from sentrio.testing import Cluster, ClusterNode, scale_timeout, wait_until
 from tests.clusters import OURS, REAL, Books, make_cluster
 from tests.conftest import require_oracle
 from tests.servers import node_command
-from tests.wire import Client
+from tests.wire import Client, log_in
 
 FAILURES = "total_cluster_links_auth_failures"
 
@@ -31,15 +31,18 @@ def set_secret(node: ClusterNode, secret: str, previous: str = "", optional: str
 
 def wait_for_links(cluster: Cluster) -> None:
     """Wait until a message from each node has reached all others, over its current links."""
-    for sender in cluster.nodes:
-        others = [node for node in cluster.nodes if node is not sender and node.is_ours]
-        before = {node: count_messages(node) for node in others}
+    with contextlib.ExitStack() as stack:
+        for node in cluster.nodes:
+            stack.enter_context(log_in(node))("SUBSCRIBE", "news")
+        for sender in cluster.nodes:
+            others = [node for node in cluster.nodes if node is not sender and node.is_ours]
+            before = {node: count_messages(node) for node in others}
 
-        def arrives(sender: ClusterNode = sender, old: dict[ClusterNode, int] = before) -> bool:
-            sender.call("PUBLISH", "news", "hello")
-            return all(count_messages(node) > count for node, count in old.items())
+            def arrives(sender: ClusterNode = sender, old: dict[ClusterNode, int] = before) -> bool:
+                sender.call("PUBLISH", "news", "hello")
+                return all(count_messages(node) > count for node, count in old.items())
 
-        wait_until(arrives, "a message that reaches all nodes")
+            wait_until(arrives, "a message that reaches all nodes")
 
 
 def count_messages(node: ClusterNode) -> int:

@@ -292,9 +292,11 @@ def test_links_show_what_waits(mixed: Cluster, sender: int) -> None:
     mixed.wait_until(lambda: len(waiting()) == 4, "all links")
     # After half of this time without an answer, the sender replaces the link by an empty one.
     call(node, "CONFIG", "SET", "cluster-node-timeout", 60_000)
+    subscriber = Client(other)
+    subscriber("SUBSCRIBE", "large")
     other.pause()
     try:
-        with Client(node) as client:
+        with subscriber, Client(node) as client:
             # The system's buffers take the first 3 to 10 MB, and may take more at any time.
             size = 0
             for _ in range(60):

@@ -16,8 +16,7 @@ from sentrio.cluster.router.encoded import (
 )
 from sentrio.cluster.router.upstream.errors import SKIPPED
 from sentrio.node.engine.command import Command
-
-EVENT_CHANNELS: Final = (b"__keyspace@", b"__keyevent@")  # the prefixes of keyspace events
+from sentrio.node.protocol.channels import EVENT_CHANNELS
 
 # Merges the encoded replies of all parts, none of which is an error.
 Merge = Callable[[list[bytes]], bytes]

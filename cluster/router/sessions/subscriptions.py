@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Final
 from sentrio.cluster.router.call import NO_SLOT, Call
 from sentrio.cluster.router.client import Client, Handlers
 from sentrio.cluster.router.encoded import read_items, read_text
-from sentrio.cluster.router.planning.merging import EVENT_CHANNELS
 from sentrio.cluster.router.sessions.duplicates import Duplicates
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import SKIPPED
@@ -25,6 +24,12 @@ from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.pool import Pool
 from sentrio.cluster.router.upstream.request import Request, RequestCallback, RequestGroup
 from sentrio.node.engine.session import GATE_SUBSCRIBED
+from sentrio.node.protocol.channels import (
+    EVENT_CHANNELS,
+    EVENT_PATTERNS,
+    is_for_events,
+    matches_events_and_more,
+)
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, Encoded, Reply
 from sentrio.node.protocol.retries import CLUSTER_DOWN
@@ -42,7 +47,6 @@ if TYPE_CHECKING:
     from sentrio.node.engine.blocking import Wait
     from sentrio.node.engine.session import Session
 
-EVENT_PATTERNS: Final = b"__key"  # the prefix of patterns that are meant for keyspace events
 # HELLO needs no permission and always gets a reply, so it marks the end of a request group.
 TERMINATOR: Final = [b"HELLO"]
 
@@ -219,7 +223,7 @@ class Subscriptions:
             return [key_slot(name)]
         if name.startswith(EVENT_PATTERNS if word.startswith(b"p") else EVENT_CHANNELS):
             return [slot for slot, _ in self._dispatcher.masters()] or [NO_SLOT]
-        if word.startswith(b"p") and _matches_both(name):
+        if word.startswith(b"p") and matches_events_and_more(name):
             return [NO_SLOT, *(slot for slot, _ in self._dispatcher.masters())]
         return [NO_SLOT]
 
@@ -268,7 +272,7 @@ class Subscriptions:
         """Subscribe a client to the keyspace events of masters that are new."""
         session = client.session
         if any(
-            name.startswith(EVENT_PATTERNS) or _matches_both(name)
+            is_for_events(name, is_pattern=True)
             for name in [*session.subscriptions.channels, *session.subscriptions.patterns]
         ):
             self.resubscribe(client)
@@ -285,7 +289,7 @@ class Subscriptions:
                 )
         elif kind.endswith(b"message") and name in _list_names(session, kind):
             is_event = name.startswith(EVENT_PATTERNS)  # which only one node delivers
-            if kind == b"pmessage" and not is_event and _matches_both(name):
+            if kind == b"pmessage" and not is_event and matches_events_and_more(name):
                 is_event = read_text(read_items(wire)[2]).startswith(EVENT_CHANNELS)
                 if not is_event and not self._is_from_pubsub_node(client):
                     return  # every master has sent it
@@ -298,12 +302,6 @@ class Subscriptions:
             return False
         upstream = client.pubsub_pool.upstreams.get(client.pubsub_node)
         return upstream is not None and upstream.process.run_id == self._dispatcher.origin.run_id
-
-
-def _matches_both(pattern: bytes) -> bool:
-    """Return whether a pattern seems to be meant for keyspace events as well as other channels."""
-    words = (b"keyspace", b"keyevent", b"__")
-    return pattern == b"*" or (pattern.startswith(b"*") and any(w in pattern for w in words))
 
 
 def _list_names(session: Session, word: bytes) -> dict[bytes, None]:

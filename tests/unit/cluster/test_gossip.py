@@ -373,9 +373,9 @@ def test_a_published_message_is_delivered() -> None:
     assert stage.actions == ["deliver hello"]
 
 
-def test_a_message_of_a_client_is_sent_to_all_nodes() -> None:
+def test_a_message_is_sent_to_all_nodes_that_announce_no_subscriptions() -> None:
     stage = Stage("abm", x="m", y="a")
-    stage.machine.gossip.publish(b"channel", b"hello", sharded=False)
+    stage.machine.forwarder.forward(b"channel", b"hello", stage.now)
     assert stage.receivers(PUBLISH) == "abxy"
     packet = stage.packets(PUBLISH)[0]
     assert (packet.channel, packet.message) == (b"channel", b"hello")
@@ -383,7 +383,7 @@ def test_a_message_of_a_client_is_sent_to_all_nodes() -> None:
 
 def test_a_sharded_message_is_sent_to_the_nodes_of_the_shard() -> None:
     stage = Stage("abm", x="m", y="a")
-    stage.machine.gossip.publish(b"channel", b"hello", sharded=True)
+    stage.machine.gossip.publish_in_shard(b"channel", b"hello")
     assert stage.receivers(PUBLISHSHARD) == "x"
 
 

@@ -1,0 +1,197 @@
+"""Tells the other nodes what this node's clients are subscribed to.
+
+Holders of a lease learn of each change at once, and so do masters, which count subscribers for the
+reply to a router's PUBLISH. The remaining nodes get the changes in batches.
+
+Some applications subscribe to a new channel for each request, and others have more channels than
+all nodes should store. This node then asks for all messages, and announces in batches only.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from sentrio.cluster.machine.interest.updates import (
+    EVERYTHING,
+    LEASE_MS,
+    MAX_ANNOUNCED_BYTES,
+    REMOVED,
+    Topic,
+    Update,
+    measure,
+)
+
+if TYPE_CHECKING:
+    from sentrio.cluster.machine.machine import Machine
+    from sentrio.cluster.machine.state import ClusterLink
+
+BATCH_INTERVAL_MS: Final = 100
+# This node asks for all messages once SUBSCRIBE has caused that many updates within a window, and
+# stops after a window with no more than that many changes.
+WINDOW_MS: Final = 1_000
+MAX_UPDATES_PER_WINDOW: Final = 400
+MAX_QUIET_CHANGES: Final = 10
+
+
+class _Publisher:
+    """What this node knows of the node at the other end of an inbound link."""
+
+    __slots__ = ("link", "changed", "leased_until", "awaited", "is_late")
+
+    def __init__(self, link: ClusterLink) -> None:
+        self.link = link
+        self.changed: dict[Topic, None] = {}  # topics whose counts have not been sent
+        self.leased_until = 0
+        # The version and the deadline of each update that has yet to be acknowledged.
+        self.awaited: deque[tuple[int, int]] = deque()
+        self.is_late = False  # it has missed a deadline, and has acknowledged nothing since
+
+    def is_urgent(self, now: int) -> bool:
+        """Return whether it must learn of changes at once."""
+        node = self.link.node
+        return now < self.leased_until or (node is not None and node.is_master and not self.is_late)
+
+
+class Announcer:
+    """The side of the node that has subscribers. Times are those of the machine."""
+
+    def __init__(self, machine: Machine) -> None:
+        self._machine = machine
+        self._publishers: dict[ClusterLink, _Publisher] = {}
+        self._counts: dict[Topic, int] = {}  # all that is announced
+        self._size = 0  # of those topics, without EVERYTHING
+        self._omitted: set[Topic] = set()  # topics for which there was no room
+        self._version = 0
+        # Confirmations that wait for all updates up to a version, oldest first.
+        self._waiters: deque[tuple[int, Callable[[], None]]] = deque()
+        self._batch_due = 0
+        self._window_end = 0
+        self._window_updates = 0
+        self._window_changes = 0
+
+    @property
+    def wants_everything(self) -> bool:
+        """Whether this node asks for all messages."""
+        return EVERYTHING in self._counts
+
+    # Links.
+
+    def attach(self, link: ClusterLink) -> None:
+        """Begin to announce on an inbound link, whose node understands updates."""
+        if link not in self._publishers:
+            publisher = self._publishers[link] = _Publisher(link)
+            if self._counts:
+                publisher.changed = dict.fromkeys(self._counts)
+                self._send(publisher)
+
+    def detach(self, link: ClusterLink) -> None:
+        """Forget a link that has been closed."""
+        if self._publishers.pop(link, None) is not None:
+            self._release()
+
+    def process(self, link: ClusterLink, update: Update) -> None:
+        """Handle an acknowledgement, or a request for a lease."""
+        self.attach(link)
+        publisher = self._publishers.get(link)
+        if publisher is None:
+            return  # the first update has exceeded cluster-link-sendbuf-limit
+        # A node that can send but not receive would delay every SUBSCRIBE if it kept its lease.
+        if update.lease and not publisher.is_late:
+            publisher.leased_until = self._machine.now + LEASE_MS
+            self._send(publisher, lease=update.lease)
+        if update.version:
+            publisher.is_late = False
+            while publisher.awaited and publisher.awaited[0][0] <= update.version:
+                publisher.awaited.popleft()
+            self._release()
+
+    # Subscriptions.
+
+    def note(self, topic: Topic, count: int) -> None:
+        """Record the number of a topic's subscribers, or REMOVED. :meth:`advance` must follow."""
+        self._window_changes += 1
+        if topic in self._counts:
+            self._size -= measure(topic) if count == REMOVED else 0
+            self._set(topic, count)
+        elif count == REMOVED:
+            self._omitted.discard(topic)
+        elif topic not in self._omitted and self._size + measure(topic) <= MAX_ANNOUNCED_BYTES:
+            self._size += measure(topic)
+            self._set(topic, count)
+        else:
+            self._omitted.add(topic)
+
+    def announce(self, now: int) -> bool:
+        """Send the subscriptions that have just begun. Return whether they may be confirmed now."""
+        self._roll_window(now)
+        if not self.wants_everything:
+            if self._omitted or self._window_updates >= MAX_UPDATES_PER_WINDOW:
+                self._set(EVERYTHING, 0)
+            self._version += 1
+            for publisher in list(self._publishers.values()):
+                if publisher.changed and publisher.is_urgent(now):
+                    self._window_updates += 1
+                    publisher.awaited.append((self._version, now + LEASE_MS))
+                    self._send(publisher, self._version)
+        return self._is_known(self._version)
+
+    def await_acknowledgements(self, confirm: Callable[[], None]) -> None:
+        """Call ``confirm`` when the subscriptions so far may be confirmed."""
+        self._waiters.append((self._version, confirm))
+
+    def advance(self, now: int) -> int | None:
+        """Send what is due. Return the milliseconds until the next call, or None for no call."""
+        self._roll_window(now)
+        is_batch_due = now >= self._batch_due
+        deadlines = [self._window_end] if self.wants_everything and not self._omitted else []
+        for publisher in list(self._publishers.values()):
+            awaited = publisher.awaited
+            while awaited and awaited[0][1] <= now:
+                awaited.popleft()
+                publisher.is_late = True
+            if awaited:
+                deadlines.append(awaited[0][1])
+            if not publisher.changed:
+                continue
+            if not self.wants_everything and publisher.is_urgent(now):
+                self._send(publisher)
+            elif is_batch_due:
+                self._batch_due = now + BATCH_INTERVAL_MS
+                self._send(publisher)
+            else:
+                deadlines.append(self._batch_due)
+        self._release()
+        return min(deadlines) - now if deadlines else None
+
+    def _roll_window(self, now: int) -> None:
+        if now < self._window_end:
+            return
+        is_quiet = self._window_changes <= MAX_QUIET_CHANGES
+        if self.wants_everything and is_quiet and not self._omitted:
+            self._set(EVERYTHING, REMOVED)
+        self._window_end = now + WINDOW_MS
+        self._window_updates = self._window_changes = 0
+
+    def _set(self, topic: Topic, count: int) -> None:
+        if count == REMOVED:
+            del self._counts[topic]
+        else:
+            self._counts[topic] = count
+        for publisher in self._publishers.values():
+            publisher.changed[topic] = None
+
+    def _send(self, publisher: _Publisher, version: int = 0, lease: int = 0) -> None:
+        counts = [(topic, self._counts.get(topic, REMOVED)) for topic in publisher.changed]
+        publisher.changed = {}
+        self._machine.gossip.send_update(publisher.link, Update(version, lease, counts))
+
+    def _is_known(self, version: int) -> bool:
+        """Return whether no update up to this version is awaited."""
+        oldest = (each.awaited[0][0] for each in self._publishers.values() if each.awaited)
+        return all(each > version for each in oldest)
+
+    def _release(self) -> None:
+        while self._waiters and self._is_known(self._waiters[0][0]):
+            self._waiters.popleft()[1]()

@@ -1,0 +1,63 @@
+"""Reports subscriptions to the other nodes (:mod:`sentrio.cluster.machine.interest`)."""
+
+from __future__ import annotations
+
+import math
+from functools import partial
+from typing import TYPE_CHECKING
+
+import trio
+
+from sentrio.cluster.machine.interest.updates import CHANNEL, PATTERN, REMOVED, Topic
+from sentrio.node.engine.component import Component
+from sentrio.node.engine.promises import SUPPRESSED, Promises
+from sentrio.node.engine.proxies import serves_router
+from sentrio.node.protocol.channels import is_for_events
+
+if TYPE_CHECKING:
+    from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.node.engine.session import Session
+    from sentrio.node.services.pubsub import PubSub, Subscribers
+
+
+class AnnouncedSubscriptions(Component):
+    """Announces channels and patterns, and holds the reply to SUBSCRIBE until they are known."""
+
+    def __init__(self, cluster: ClusterMode, pubsub: PubSub) -> None:
+        super().__init__(cluster.engine)
+        self._now = cluster.now
+        self._announcer = cluster.machine.announcer
+        # A router subscribes to keyspace events at every master. The master that counts the
+        # receivers of a message has such a subscription itself, so those here must not count.
+        self._repeated: dict[Topic, set[Session]] = {}
+        self._changed = trio.Event()
+        pubsub.on_change.append(self._note)
+        pubsub.on_subscribed.append(self._hold_replies)
+
+    def _note(self, session: Session, name: bytes, is_pattern: bool, current: Subscribers) -> None:
+        topic = (PATTERN if is_pattern else CHANNEL, name)
+        repeated = self._repeated.pop(topic, set())
+        if session not in current:
+            repeated.discard(session)
+        elif serves_router(session) and is_for_events(name, is_pattern):
+            repeated.add(session)
+        if repeated:
+            self._repeated[topic] = repeated
+        self._announcer.note(topic, len(current) - len(repeated) if current else REMOVED)
+        self._changed.set()
+
+    def _hold_replies(self, session: Session) -> None:
+        """Hold the client's output. Unlike blocking the client, that works inside MULTI, too."""
+        if not self._announcer.announce(self._now()):
+            if session.promises is None:
+                session.promises = Promises(session)
+            batch = session.promises.hold()
+            self._announcer.await_acknowledgements(partial(batch.fulfill, SUPPRESSED, b""))
+        self._changed.set()
+
+    async def run(self) -> None:
+        while True:
+            self._changed = trio.Event()
+            delay_ms = self._announcer.advance(self._now())
+            with trio.move_on_after(math.inf if delay_ms is None else delay_ms / 1000):
+                await self._changed.wait()
