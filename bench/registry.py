@@ -32,6 +32,7 @@ MODULES: Final = PUBLISHED | {
     "introspection": "bench.introspection",
     "json": "bench.documents",
     "module-api": "bench.module_api",
+    "queues": "bench.queues.comparison",
     "replication": "bench.replication",
     "scripts": "bench.scripts",
     "search": "bench.search",

@@ -1,0 +1,71 @@
+"""Lets `sentrio up` and Redis take turns at the same jobs, and compares their rates."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Iterator
+from contextlib import ExitStack, redirect_stdout
+from functools import partial
+from typing import Final
+
+from bench.benchmark import (
+    benchmark,
+    count_option,
+    report_progress,
+    rounds_option,
+    selection_option,
+)
+from bench.cost.deployments import SHARDS_OPTION, Deployment, start_redis, start_sentrio
+from bench.load import must
+from bench.programs import Servers
+from bench.queues.applications import APPLICATIONS
+from bench.results import Measurement, Table, min_ratio
+from bench.rounds import measure_medians
+from tests.applications.programs import Programs
+from tests.wire import Client
+
+MIN_RATIO: Final = 0.5
+MIN_RATIO_OF_UNTAGGED_BULLMQ: Final = 0.15  # with several shards, where each script spans them
+
+
+@benchmark(
+    selection_option("--applications", [*APPLICATIONS], [*APPLICATIONS], len(APPLICATIONS)),
+    SHARDS_OPTION,
+    count_option("--jobs", 1_000, 10, "Jobs in each round. BullMQ gets five times as many."),
+    rounds_option(3),
+    needs=["node", "npm"],
+)
+def run(
+    servers: Servers, applications: list[str], shards: list[int], jobs: int, rounds: int
+) -> Iterator[Table]:
+    """Jobs per second of BullMQ, Celery, Dramatiq and RQ on `sentrio up`, compared with one Redis.
+
+    The servers are those of `cost`, and the libraries have their default settings and a plain URL.
+    One BullMQ worker runs 16 jobs at a time, from a backlog. For the others, the time runs from the
+    first job that one producer enqueues to the last that one worker process completes. Producers,
+    workers and servers share the machine's cores. Figures are medians.
+    """
+
+    def measure(name: str, side: Deployment) -> float:
+        with Client(side.address) as client:
+            must(client("FLUSHALL"))
+        programs = Programs()
+        try:
+            return APPLICATIONS[name](side.address[1], jobs, programs)
+        finally:
+            with redirect_stdout(io.StringIO()):  # it prints their logs
+                programs.kill()
+
+    with ExitStack() as stack:
+        ours = [stack.enter_context(start_sentrio(servers.ours, count)) for count in shards]
+        sides = [*ours, stack.enter_context(start_redis(servers.redis))]
+        rates = {}
+        for name in applications:
+            report_progress(name)
+            rates[name] = measure_medians(partial(measure, name), sides, rounds)
+    for at, count in enumerate(shards):
+        rows = []
+        for name, found in rates.items():
+            bound = MIN_RATIO_OF_UNTAGGED_BULLMQ if name == "BullMQ" and count > 1 else MIN_RATIO
+            rows.append(Measurement(name, "/s", found[at], found[-1], min_ratio(bound)))
+        yield Table(ours[at].name, rows)
