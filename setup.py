@@ -181,10 +181,13 @@ INTERPRETED = ["sentrio/*/*/*/component.py", "sentrio/node/types/*/registration.
 # hardly optimizes the others, which takes half the time.
 HOT = (
     "cluster/machine/transactions/",
+    "cluster/mode/routing",
+    "cluster/mode/transactions/",
     "cluster/router/",
     "node/acl/selector",
     "node/acl/user",
     "node/engine/admission",
+    "node/engine/command_log",
     "node/engine/cursor",
     "node/engine/engine",
     "node/engine/guards",
@@ -193,6 +196,7 @@ HOT = (
     "node/engine/output_limits",
     "node/engine/promises",
     "node/engine/propagation",
+    "node/engine/recording",
     "node/engine/reply_marks",
     "node/keyspace/",
     "node/module_api/",

@@ -132,6 +132,7 @@ class Router(Component):
 
     def reset_statistics(self) -> None:
         self.rights.log.reset_counts()
+        self.coordination.patterns.clear()
 
     def _collect(self) -> Fields:
         return [
@@ -144,6 +145,7 @@ class Router(Component):
             ("router_transaction_retries", self.coordination.retries),
             ("router_recoveries", self.recoveries.count),
             ("router_slow_reads", len(self._claims.running)),
+            *self.coordination.patterns.collect(),
         ]
 
     def _reset_statistics(self, argv: list[bytes], wire: bytes) -> bytes:

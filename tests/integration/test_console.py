@@ -115,6 +115,11 @@ def test_every_element_of_every_type_is_on_some_page(engine: str) -> None:
             )
 
 
+def test_the_analysis_shows_the_keys_that_cross_shards(cluster: Cluster, visitor: Visitor) -> None:
+    cluster.router.call("MSET", "{a}cart:17", 1, "{b}total:17", 1)
+    visitor.wait_for("/keys/analysis", "{a}cart:* {b}total:* {*} 1")
+
+
 def test_a_document_is_indented_and_paged(cluster: Cluster, visitor: Visitor) -> None:
     cluster.master_of("order").call("JSON.SET", "order", "$", str(list(range(300))))
     assert "[ 0, 1, 2," in visitor.read("/keys/value", name="order")

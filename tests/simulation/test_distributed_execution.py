@@ -263,6 +263,20 @@ def test_requests_for_hot_keys_share_transactions() -> None:
     play(scenario)
 
 
+def test_info_names_the_keys_that_cross_shards() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.call("RPUSH", "mail:{b}:queues", *[f"mail:{{a}}:{n}" for n in range(5)])
+        for _ in range(5):
+            await client.call("EVAL", DISPATCH, 1, "mail:{b}:queues")
+            await trio.sleep(0.02)
+        line = b"_0:keys=mail:{a}:*|mail:{b}:queues,requests=5,hash_tag={mail}\r\n"
+        assert line in await client.call("INFO", "router")
+        await client.call("CONFIG", "RESETSTAT")
+        assert b"router_cross_shard" not in await client.call("INFO", "router")
+
+    play(scenario)
+
+
 def test_a_refused_request_does_not_fail_its_batch() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         await client.pipeline([("SADD", key, *LARGE) for key in ("{a}set", "{b}set")])

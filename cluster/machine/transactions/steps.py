@@ -138,6 +138,7 @@ class Execution(ABC):
 
     home_slot      where steps without keys go, if no other step has chosen a shard
     read_keys      if it is a list, plans add the keys that the client reads
+    used_keys      the same for all keys that it uses
     is_private     the plan reads data that are not meant for the client's reply
     is_in_script   the current command is a script's
     is_shared      it has the plans of several requests, so a refused step fails them all
@@ -150,6 +151,7 @@ class Execution(ABC):
         self.context = context  # of new steps
         self.home_slot = 0
         self.read_keys: list[bytes] | None = None
+        self.used_keys: list[bytes] | None = None
         self.is_private = False
         self.is_in_script = False
         self.is_shared = False

@@ -7,6 +7,7 @@ page waits for one, and the nodes are not asked while nobody looks.
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Hashable
 from contextlib import closing
 from functools import partial
@@ -21,6 +22,8 @@ from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.prompt.command_docs import CommandHelp, read_command_docs
 from sentrio.cluster.operator.tool.inspection import CheckRequest, check
 from sentrio.cluster.operator.tool.loads import measure_loads
+from sentrio.node.client.address import Address
+from sentrio.node.client.info import parse_info
 
 T = TypeVar("T")
 
@@ -28,6 +31,7 @@ MIN_AGE_SECONDS: Final = 2.0
 """How long a report is kept although it has failed, or the deployment has changed."""
 MAX_FETCH_SECONDS: Final = 60.0
 LOAD_SAMPLE_SECONDS: Final = 1.0
+KEY_PATTERN_FIELD: Final = "router_cross_shard_"  # in a router's INFO
 
 
 class SlotLoads(NamedTuple):
@@ -35,6 +39,14 @@ class SlotLoads(NamedTuple):
 
     shares: dict[int, float]
     metrics: list[str]
+
+
+class KeyPattern(NamedTuple):
+    """Patterns of keys that requests use across shards, and the hash tag that would avoid it."""
+
+    keys: list[str]
+    requests: int
+    hash_tag: str
 
 
 class Report(Generic[T]):
@@ -79,7 +91,8 @@ class Report(Generic[T]):
 class Reports:
     """The reports of one user. ``open_pool`` returns connections with that user's rights.
 
-    ``ignored`` has the kinds of warnings that the findings leave out.
+    ``ignored`` has the kinds of warnings that the findings leave out. ``key_patterns`` asks the
+    ``routers``.
     """
 
     def __init__(
@@ -95,6 +108,17 @@ class Reports:
         self.findings = Report(partial(_check, ignored), 60.0, self)
         self.loads = Report(_measure_slots, 10.0, self)
         self.commands = Report(_read_commands, 600.0, self)
+        self.routers: list[Address] = []
+        self.key_patterns = Report(self._read_key_patterns, MIN_AGE_SECONDS, self)
+
+    async def _read_key_patterns(self, pool: NodePool) -> list[KeyPattern]:
+        counts: Counter[tuple[str, str]] = Counter()
+        for router in self.routers:
+            for name, value in parse_info(await pool.call(router, "INFO", "router")).items():
+                if name.startswith(KEY_PATTERN_FIELD):
+                    parts = dict(part.split("=") for part in value.split(","))
+                    counts[parts["keys"], parts["hash_tag"]] += int(parts["requests"])
+        return [KeyPattern(keys.split("|"), n, tag) for (keys, tag), n in counts.most_common(10)]
 
 
 async def _check(ignored: Collection[str], pool: NodePool) -> list[dict[str, Any]]:

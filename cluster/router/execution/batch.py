@@ -36,6 +36,7 @@ from sentrio.cluster.machine.transactions.steps import (
     pause,
 )
 from sentrio.cluster.router.execution.job import Job
+from sentrio.cluster.router.execution.key_patterns import KeyPatterns
 from sentrio.cluster.router.execution.masters import Masters
 from sentrio.cluster.router.upstream.dispatcher import RETRY_DELAY_NS
 from sentrio.cluster.router.upstream.errors import DISCARDED, DROPPED, TIMED_OUT, UNBOUND
@@ -44,6 +45,7 @@ from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.request import Receiver, Request, RequestGroup
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import encode_error
+from sentrio.node.protocol.slots import key_slot
 
 # After this long a wait for a lock, an attempt gives up the locks that it has.
 MAX_LOCK_WAIT_NS: Final = 2_000_000_000
@@ -66,6 +68,7 @@ class BatchDriver:
     ) -> None:
         self.masters = masters
         self.start = start
+        self.patterns = KeyPatterns()
         self.retries = 0  # attempts that have failed
 
     def lock_in_advance(self, attempt: Coordinator, job: Job) -> None:
@@ -227,13 +230,22 @@ class Batch:
             attempt.home_slot = self._dispatcher.find_live_slot(job.client.home_slot)
             attempt.is_abandoned = job.is_abandoned
             attempt.read_keys = job.read_keys = None if job.client.tracker is None else []
+            weight = self._driver.patterns.take_sample(engine.ended_ns)
+            attempt.used_keys = [] if weight else None
             finish = yield from job.make_plan(attempt)
+            if attempt.used_keys:
+                self._note_keys(attempt.used_keys, weight)
             finishes.append(finish)
         attempt.before_first_round = None
         if self._has_cancelled_job():
             raise StepRefused(DROPPED)
         yield from attempt.finish()
         self._replies = [each() for each in finishes]
+
+    def _note_keys(self, keys: list[bytes], weight: int) -> None:
+        owners = self._dispatcher.owners
+        if len({owners[key_slot(key)] for key in keys}) > 1:
+            self._driver.patterns.add(keys, weight)
 
     def _has_cancelled_job(self) -> bool:
         return any(job.is_cancelled for job in self.jobs)

@@ -106,6 +106,8 @@ class Planner:
         if command.name == b"migrate":
             raise StepRefused(NO_MIGRATE)
         positions = lock_keys(execution, command, argv)
+        if execution.used_keys is not None:
+            execution.used_keys += [argv[at] for at in positions]
         if execution.read_keys is not None and command.flags & commands.READONLY:
             execution.read_keys += [argv[at] for at in positions]
         if command.only_key and positions and command.name not in SCANS:

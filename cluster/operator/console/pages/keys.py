@@ -80,7 +80,10 @@ async def show_value(visit: Visit) -> Response:
 @page
 async def show_analysis(visit: Visit) -> Response:
     """Show the biggest and the hottest keys and the memory by prefix, as far as they are known."""
-    return visit.render("analysis.html", analysis=visit.account.analysis)
+    reports = visit.account.reports
+    reports.routers = [each.address for each in visit.console.survey.routers if each.is_reachable]
+    patterns = reports.key_patterns.request() if reports.routers else None
+    return visit.render("analysis.html", analysis=visit.account.analysis, patterns=patterns)
 
 
 @page
