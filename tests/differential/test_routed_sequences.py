@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import pairwise
 from typing import Final
 
 import pytest
@@ -23,7 +24,7 @@ from tests.differential.grammar import CLEANING, PROLOGUE, Command, Step, steps
 from tests.differential.pair import Pair, compare, exact, members_of, plain
 from tests.differential.test_sequences import SMALL
 from tests.suites import long
-from tests.wire import Client, Error
+from tests.wire import Client, Error, encode
 
 # These are about one server or one connection, and not about data.
 OTHER_FAMILIES: Final = ("connection", "snapshots", "replication", "cluster", "hotkeys")
@@ -142,3 +143,22 @@ def test_together(
     with start_example(cluster, oracles[family in NEWER_FAMILIES], protocol) as pair:
         run_in_transaction(pair, data.draw(steps(commands, 8), label="transaction"))
         run_in_script(pair, data.draw(steps(commands, 12), label="script"))
+
+
+@pytest.mark.parametrize("family", ["keys", "lists", "sets", "sorted_sets"])
+@settings(suppress_health_check=list(HealthCheck), max_examples=settings().max_examples // 4)
+@given(data=st.data(), in_scripts=st.booleans())
+def test_pipelined(
+    cluster: Cluster, oracles: Oracles, family: str, in_scripts: bool, data: st.DataObject
+) -> None:
+    """The router executes a pipeline in batches, and interleaves their plans."""
+    commands = find_commands(family, is_exact=True)
+    requests = [step.argv for step in data.draw(steps(commands, 20), label="pipeline")]
+    if in_scripts:
+        words = [[b"%d" % len(argv), *argv] for argv in requests]
+        requests = [[b"EVAL", SCRIPT, b"0", *one, *two] for one, two in pairwise(words)]
+    with start_example(cluster, oracles[family in NEWER_FAMILIES], 2) as pair:
+        for client in (pair.ours, pair.theirs):
+            client.send_raw(b"".join(map(encode, requests)))
+        for _ in requests:
+            compare(pair, pair.ours.read(), pair.theirs.read(), plain)

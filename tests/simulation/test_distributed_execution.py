@@ -45,6 +45,14 @@ async def read_counter(scene: Scene, name: str) -> int:
     return int(text.partition(b"router_transaction_%b:" % name.encode())[2].split()[0])
 
 
+def count_requests(scene: Scene) -> int:
+    """Return how many requests of transactions the first shard has had, apart from commits."""
+    assert isinstance(scene.master, Node)
+    commands = scene.master.engine.table.commands[b"cluster"].subcommands
+    assert commands is not None
+    return commands[b"transaction_ro"].calls
+
+
 def list_keys(node: Process) -> list[bytes]:
     """Return the keys that are stored, including any that are not committed."""
     assert isinstance(node, Node)
@@ -261,6 +269,40 @@ def test_requests_for_hot_keys_share_transactions() -> None:
         assert await read_counter(scene, "retries") == 0
 
     play(scenario)
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "return {redis.call('INCR', KEYS[1]), redis.call('INCR', KEYS[2])}",
+        # Interleaved, all of these would read the same value.
+        """
+        local count = (redis.call('GET', KEYS[1]) or 0) + 1
+        redis.call('SET', KEYS[1], count)
+        return {count, redis.call('INCR', KEYS[2])}
+        """,
+    ],
+    ids=["in turn", "out of turn"],
+)
+def test_interleaved_scripts_equal_a_serial_execution(script: str) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        before = count_requests(scene)
+        replies = await client.pipeline([("EVAL", script, 2, "{a}", "{b}")] * 12)
+        assert replies == [[count, count] for count in range(1, 13)]
+        assert (count_requests(scene) - before < 12) == ("GET" not in script)
+
+    play(scenario)
+
+
+def test_commands_that_read_one_large_key_are_interleaved() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.pipeline([("SADD", "{b}all", *LARGE), ("SADD", "{a}few", *LARGE[:3])])
+        before = count_requests(scene)
+        requests = [("SINTERSTORE", f"result{n}", "{b}all", "{a}few") for n in range(12)]
+        assert await client.pipeline(requests) == [3] * 12
+        assert count_requests(scene) - before < 12
+
+    play(scenario, NO_COPIES)
 
 
 def test_info_names_the_keys_that_cross_shards() -> None:

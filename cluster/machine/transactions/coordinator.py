@@ -175,6 +175,10 @@ class Coordinator(Execution):
 
     After any exception, the caller must send the messages of :meth:`abort`. ``before_first_round``
     may ask for further locks, if a plan needs a reply before the commit.
+
+    With ``collects_steps``, a plan that needs a reply yields an empty round instead of messages.
+    The caller may run other plans, add what they yield to ``collected``, and must then call
+    :meth:`send_collected` before it continues any of them.
     """
 
     def __init__(
@@ -189,6 +193,8 @@ class Coordinator(Execution):
         self.txid = txid
         self.shards: dict[object, _Shard] = {}  # by node
         self.before_first_round: Callable[[], None] | None = None
+        self.collects_steps = False
+        self.collected: Round = []
         self._time = 0  # in Unix milliseconds: so far, the latest of the shards' clocks
         self._is_time_fixed = False
         self._driver = driver
@@ -254,13 +260,33 @@ class Coordinator(Execution):
     # Steps.
 
     def run(self, steps: list[Step]) -> Rounds:
+        for step in steps:
+            self.check_turn(step)
+        if self.deferred:
+            self._advance_deferred(steps)
+        return self._run(steps)
+
+    def run_awaited(self) -> Rounds:
+        if any(step.is_awaited for step in self.deferred):
+            steps, self.deferred = self.deferred, []
+            yield from self._run(steps)
+
+    def _run(self, steps: list[Step]) -> Rounds:
+        for step in steps:
+            self._assign(step)
+        if self.collects_steps:
+            yield []
+        else:
+            yield from self.send_collected()
+
+    def send_collected(self) -> Rounds:
+        """Execute the steps that plans are waiting for, and take the locks that are missing."""
         if self.before_first_round is not None:
             self.before_first_round()
             self.before_first_round = None
-        if self.deferred:
-            self._advance_deferred(steps)
-        for step in steps:
-            self._assign(step)
+        if self.collected:
+            messages, self.collected = self.collected, []
+            yield messages
         while True:
             shards = [shard for shard in self.shards.values() if shard.steps or shard.missing]
             if not shards:

@@ -20,7 +20,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator
 from typing import Final
 
-from sentrio.cluster.machine.transactions.messages import ADOPT, DEFER, EXPORT, WRITE
+from sentrio.cluster.machine.transactions.messages import ADOPT, CHECK, DEFER, EXPORT, GIVE, WRITE
+from sentrio.cluster.machine.transactions.turns import MESSAGES, OutOfTurn, Turns
 
 # How a message is sent.
 PINNED: Final = 0  # to its node, once. If that fails, the reply is an error
@@ -62,8 +63,10 @@ class Step:
     """Something that one shard does for a transaction (:mod:`.messages` lists the kinds).
 
     slots        those of its keys, all of one shard. A step without keys has any slot of the shard
+    sources      those of a write's slots that it only reads, or None
     is_checked   the user's rights apply. They do not to the steps that a checked command becomes
     is_global    it concerns all keys of the shard, as DBSIZE does
+    has_keys     False if its slot only selects a shard
     is_awaited   a script needs its reply before it can go on
     may_offload  a node may leave it to a child. Unless it is a FETCH, it gives the client's reply
     reply        encoded; empty until it has arrived
@@ -74,10 +77,12 @@ class Step:
         "kind",
         "argv",
         "slots",
+        "sources",
         "context",
         "is_write",
         "is_checked",
         "is_global",
+        "has_keys",
         "is_awaited",
         "may_offload",
         "reply",
@@ -88,10 +93,12 @@ class Step:
         self.kind = kind
         self.argv = argv
         self.slots = [slot]
+        self.sources: set[int] | None = None
         self.context = context
         self.is_write = kind in (WRITE, EXPORT, ADOPT, DEFER)
         self.is_checked = True
         self.is_global = False
+        self.has_keys = kind != CHECK and kind != GIVE
         self.is_awaited = True
         self.may_offload = False
         self.reply = b""
@@ -143,6 +150,7 @@ class Execution(ABC):
     is_in_script   the current command is a script's
     is_shared      it has the plans of several requests, so a refused step fails them all
     may_offload    each plan is that of a single read, whose steps may be slow
+    turns          checks the order of the steps while several plans are interleaved
     sources        the replies to the CHECK of scripts, by their first two words
     is_abandoned   returns whether the client no longer wants a reply
     """
@@ -156,6 +164,7 @@ class Execution(ABC):
         self.is_in_script = False
         self.is_shared = False
         self.may_offload = False
+        self.turns: Turns | None = None
         self.sources: dict[tuple[bytes, bytes], tuple[bytes, int]] = {}
         self.is_abandoned: Callable[[], bool] = bool
         self.deferred: list[Step] = []  # not sent yet
@@ -192,15 +201,26 @@ class Execution(ABC):
 
         One of the kind DEFER is never executed earlier.
         """
+        self.check_turn(step)
         step.is_awaited = is_awaited
         self.deferred.append(step)
 
+    def check_turn(self, step: Step) -> None:
+        """Raise OutOfTurn if a new step cannot take its place in the serial order."""
+        turns = self.turns
+        if turns is None:
+            return
+        if step.is_global:
+            raise OutOfTurn
+        if step.has_keys:
+            for slot in step.slots:
+                turns.use(slot, step.is_write and not (step.sources and slot in step.sources))
+        elif step.is_write:
+            turns.use(MESSAGES, True)
+
+    @abstractmethod
     def run_awaited(self) -> Rounds:
-        """Execute the deferred steps whose replies are awaited."""
-        awaited = [step for step in self.deferred if step.is_awaited]
-        if awaited:
-            self.deferred = [step for step in self.deferred if not step.is_awaited]
-            yield from self.run(awaited)
+        """Execute the deferred steps, if the reply to any of them is awaited."""
 
     def send_afterwards(self, step: Step) -> None:
         """Send a command that uses no data as an ordinary request, after the commit."""

@@ -1,8 +1,8 @@
 """Executes one or more jobs as one transaction, and repeats it until an attempt has an outcome.
 
-The jobs' plans run one after the other, and see each other's changes. They share the locks, the
-time and the commit. So jobs that would otherwise fight over the same hot keys cost little more than
-their own steps.
+The jobs' plans take effect one after the other, and see each other's changes. They share the locks,
+the time, the commit, and where possible their round trips. So jobs that would otherwise fight over
+the same hot keys cost little more than their own steps.
 
 No job may suffer for another. If anything but a brief conflict fails a shared attempt, the batch is
 *dissolved*: nothing has changed, and each of its jobs starts again alone.
@@ -30,11 +30,12 @@ from sentrio.cluster.machine.transactions.steps import (
     PINNED,
     WATCH_CHECK,
     YIELD,
-    Finish,
     Message,
     Rounds,
     pause,
 )
+from sentrio.cluster.machine.transactions.turns import OutOfTurn
+from sentrio.cluster.router.execution.interleaving import Interleaving, RunningPlan
 from sentrio.cluster.router.execution.job import Job
 from sentrio.cluster.router.execution.key_patterns import KeyPatterns
 from sentrio.cluster.router.execution.masters import Masters
@@ -71,8 +72,8 @@ class BatchDriver:
         self.patterns = KeyPatterns()
         self.retries = 0  # attempts that have failed
 
-    def lock_in_advance(self, attempt: Coordinator, job: Job) -> None:
-        """Take the locks that a job is known to need, before its plan begins."""
+    def note_out_of_turn(self, jobs: list[Job]) -> None:
+        """Note that the plans of these jobs could not be interleaved."""
         raise NotImplementedError
 
     def end(self, batch: Batch, unexecuted: list[Job]) -> None:
@@ -97,6 +98,7 @@ class Batch:
         self._pool = jobs[0].client.pool  # for a lone job's direct messages, even if it disconnects
         self._pool.ref_count += 1
         self._commits: list[Request] = []  # messages of the attempt that may have changed something
+        self._is_serial = not self.is_shared  # each plan ends before the next one starts
         self._planned = 0  # jobs whose plans the attempt has begun
         self._replies: list[bytes] = []  # of the first jobs
         self._rounds = self._run()
@@ -177,6 +179,10 @@ class Batch:
             if isinstance(failure, OutcomeUnknown):
                 self._replies = [failure.wire] * self._planned
                 return
+            if isinstance(failure, OutOfTurn):
+                self._driver.note_out_of_turn(self.jobs[: self._planned])
+                self._is_serial = True
+                continue
             if not isinstance(failure, StepRefused | AttemptFailed):
                 raise failure
             self._commits.clear()
@@ -215,32 +221,46 @@ class Batch:
         """Ask for the later jobs' locks together with the first ones, since only those can wait."""
         assert self.attempt is not None
         for job in self.jobs[self._planned :]:
-            self._driver.lock_in_advance(self.attempt, job)
+            for slot, is_exclusive in job.find_locks().items():
+                self.attempt.lock(slot, is_exclusive)
 
     def _execute(self, attempt: Coordinator) -> Rounds:
         engine = self._dispatcher.engine
         deadline_ns = engine.ended_ns + MAX_PLANNING_NS
-        finishes: list[Finish] = []
-        for job in self.jobs:
-            if engine.ended_ns > deadline_ns:
-                break
-            self._planned += 1
-            job.commits = self._commits
-            attempt.context = job.context
-            attempt.home_slot = self._dispatcher.find_live_slot(job.client.home_slot)
-            attempt.is_abandoned = job.is_abandoned
-            attempt.read_keys = job.read_keys = None if job.client.tracker is None else []
-            weight = self._driver.patterns.take_sample(engine.ended_ns)
-            attempt.used_keys = [] if weight else None
-            finish = yield from job.make_plan(attempt)
-            if attempt.used_keys:
-                self._note_keys(attempt.used_keys, weight)
-            finishes.append(finish)
+        plans: list[RunningPlan] = []
+        samples: list[tuple[RunningPlan, int]] = []  # with their weights
+        interleaving = None if self._is_serial else Interleaving(attempt)
+        try:
+            for job in self.jobs:
+                if interleaving is not None and interleaving.must_drain(job):
+                    yield from interleaving.drain()
+                if engine.ended_ns > deadline_ns:
+                    break
+                job.commits = self._commits
+                job.read_keys = None if job.client.tracker is None else []
+                home_slot = self._dispatcher.find_live_slot(job.client.home_slot)
+                weight = self._driver.patterns.take_sample(engine.ended_ns)
+                running = RunningPlan(job, self._planned, home_slot, weight > 0)
+                plans.append(running)
+                if weight:
+                    samples.append((running, weight))
+                self._planned += 1
+                if interleaving is None:
+                    running.finish = yield from running.enter(attempt)
+                else:
+                    interleaving.start(running)
+            if interleaving is not None:
+                yield from interleaving.drain()
+        finally:
+            if interleaving is not None:
+                interleaving.close()
         attempt.before_first_round = None
         if self._has_cancelled_job():
             raise StepRefused(DROPPED)
         yield from attempt.finish()
-        self._replies = [each() for each in finishes]
+        self._replies = [running.finish() for running in plans]
+        for running, weight in samples:
+            self._note_keys(running.keys or [], weight)
 
     def _note_keys(self, keys: list[bytes], weight: int) -> None:
         owners = self._dispatcher.owners

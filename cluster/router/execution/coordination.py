@@ -11,13 +11,13 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from sentrio.cluster.machine.transactions.coordinator import Coordinator
 from sentrio.cluster.machine.transactions.steps import Execution, Plan
 from sentrio.cluster.router.client import Client
 from sentrio.cluster.router.execution.batch import Batch, BatchDriver
 from sentrio.cluster.router.execution.job import Job
 from sentrio.cluster.router.execution.masters import Masters
-from sentrio.cluster.router.planning.planner import Planner, is_script, lock_keys
+from sentrio.cluster.router.planning.planner import Planner, is_script
+from sentrio.cluster.router.planning.scripts import identify_script
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import DROPPED
 from sentrio.cluster.router.upstream.request import Callback, Request
@@ -26,6 +26,9 @@ from sentrio.node.engine.command import FAST, MAY_REPLICATE, READONLY, Command
 MAX_JOBS: Final = 1_024  # in one batch
 MAX_BATCH_BYTES: Final = 512 * 1024  # of their arguments; the last job may exceed it
 MAX_DELAY_NS: Final = 20_000_000  # for which a batch holds back the next
+# After a script's steps have been out of turn, this many of its runs wait for conflicting requests.
+CAUTIOUS_RUNS: Final = 2_000
+MAX_CAUTIOUS_SCRIPTS: Final = 10_000
 
 
 class Coordination(BatchDriver):
@@ -47,6 +50,7 @@ class Coordination(BatchDriver):
         self.executed = self.committed = 0
         self._planner = planner
         self._queue: deque[Job] = deque()  # none of them follows an unanswered request
+        self._cautious: dict[int, int] = {}  # the runs that are left, by `identify_script`
         self._current: Batch | None = None  # the one that the queue waits for
         dispatcher.distribute = self._distribute
 
@@ -88,17 +92,28 @@ class Coordination(BatchDriver):
         command = self.dispatcher.engine.table.find(request.argv)
         assert type(command) is Command
         job = Job(client, request, self._planner.bind(command, request.argv))
-        if command.flags & READONLY and not command.flags & MAY_REPLICATE:
-            job.is_read = not is_script(command) and len(command.spec.keys) > 0
+        if is_script(command):
+            job.is_optimistic = self._is_optimistic(request.argv)
+        elif command.flags & READONLY and not command.flags & MAY_REPLICATE:
+            job.is_read = len(command.spec.keys) > 0
             job.may_be_slow = job.is_read and not command.flags & FAST
         return job
 
-    def lock_in_advance(self, attempt: Coordinator, job: Job) -> None:
-        request = job.request
-        for argv in [request.argv] if request.group is None else request.group.requests:
-            command = self.dispatcher.engine.table.find(argv) if argv else None
-            if type(command) is Command:
-                lock_keys(attempt, command, argv)
+    def note_out_of_turn(self, jobs: list[Job]) -> None:
+        if len(self._cautious) >= MAX_CAUTIOUS_SCRIPTS:
+            self._cautious = {}
+        for job in jobs:
+            if job.is_optimistic:
+                self._cautious[identify_script(job.request.argv)] = CAUTIOUS_RUNS
+
+    def _is_optimistic(self, argv: list[bytes]) -> bool:
+        if not self._cautious:
+            return True
+        script = identify_script(argv)
+        runs = self._cautious.pop(script, 0)
+        if runs > 1:
+            self._cautious[script] = runs - 1
+        return not runs
 
     def _enqueue(self, job: Job) -> None:
         if job.request.may_share:

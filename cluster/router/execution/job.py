@@ -4,11 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from sentrio.cluster.machine.transactions.locks import Locks
 from sentrio.cluster.machine.transactions.steps import Execution, Plan, StepContext
 from sentrio.cluster.router.client import Client
+from sentrio.cluster.router.planning.planner import find_accesses
 from sentrio.cluster.router.upstream.errors import DISCARDED
 from sentrio.cluster.router.upstream.request import SCRIPT_ERROR, Request
+from sentrio.node.engine.command import Command
 from sentrio.node.protocol.replies import ERROR
+from sentrio.node.protocol.slots import key_slot
 
 
 class Job:
@@ -16,6 +20,7 @@ class Job:
 
     - ``is_read``: it is a single command that changes nothing.
     - ``may_be_slow``: it is such a read, and a node may want to leave it to a child.
+    - ``is_optimistic``: it is a script that may be interleaved with others on the same keys.
     - ``read_keys``: for a client with tracking, the keys that the last attempt has read.
     - ``commits``: the messages of its transaction that may have changed something.
     """
@@ -27,9 +32,11 @@ class Job:
         "context",
         "is_read",
         "may_be_slow",
+        "is_optimistic",
         "is_cancelled",
         "read_keys",
         "commits",
+        "_locks",
     )
 
     def __init__(
@@ -41,9 +48,11 @@ class Job:
         self.context: StepContext = client.get_step_context()
         self.is_read = False
         self.may_be_slow = False
+        self.is_optimistic = False
         self.is_cancelled = False
         self.read_keys: list[bytes] | None = None
         self.commits: list[Request] | None = None
+        self._locks: Locks | None = None
 
     def cancel(self) -> bool:
         """Prevent the first write. Return True if there is none. Otherwise the reply will tell."""
@@ -53,6 +62,19 @@ class Job:
     def is_abandoned(self) -> bool:
         """Return whether the client no longer wants a reply."""
         return self.is_cancelled or self.client.session.killed
+
+    def find_locks(self) -> Locks:
+        """Return the locks for the keys that the request declares."""
+        if self._locks is None:
+            self._locks = {}
+            request, table = self.request, self.client.session.engine.table
+            for argv in [request.argv] if request.group is None else request.group.requests:
+                command = table.find(argv) if argv else None
+                if type(command) is Command:
+                    for at, is_exclusive in find_accesses(command, argv):
+                        slot = key_slot(argv[at])
+                        self._locks[slot] = is_exclusive or self._locks.get(slot, False)
+        return self._locks
 
     def measure(self) -> int:
         """Return the bytes of the request's arguments."""

@@ -40,7 +40,7 @@ def suggest_hash_tag(keys: list[bytes]) -> bytes:
         shared.intersection_update(_IDENTIFIER.findall(key))
     if shared:
         return b"{*}"
-    prefix = os.path.commonprefix(keys)
+    prefix = os.path.commonprefix(keys)  # noqa: RUF071 (they are not paths)
     end = max([prefix.rfind(separator) for separator in _SEPARATORS])
     tag = prefix[:end] if end > 0 else min(keys).partition(b":")[0]
     return b"{%b}" % _generalize(tag.replace(b"{", b"").replace(b"}", b""))

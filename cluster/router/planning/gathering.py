@@ -97,6 +97,9 @@ def plan_at_one_shard(
         return (yield from _read(execution, APPLY, argv, local, steps))
     export = execution.make(EXPORT, argv, slot)
     export.slots = [key_slot(key) for key in local]
+    written = {key_slot(argv[at]) for at, flags in named if "RO" not in flags}
+    if written:  # XREADGROUP declares that it only reads its keys
+        export.sources = set(export.slots) - written
     yield from execution.run([*steps, export])
     return _adopt(execution, export)
 
@@ -234,7 +237,9 @@ def _provide(
         else:
             steps.append(_give(execution, key, inputs.values.get(key, b""), slot))
     if names_local and local:
-        steps.append(execution.make(USE, local, slot, False))
+        use = execution.make(USE, local, slot, False)
+        use.slots = [key_slot(key) for key in local]
+        steps.append(use)
     return steps
 
 

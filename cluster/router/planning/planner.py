@@ -57,23 +57,27 @@ def find_positions(command: Command, argv: list[bytes]) -> list[int]:
         return []
 
 
-def lock_keys(execution: Execution, command: Command, argv: list[bytes]) -> list[int]:
-    """Lock the slots of a request's keys, and return the keys' positions."""
+def find_accesses(command: Command, argv: list[bytes]) -> list[tuple[int, bool]]:
+    """Return the position of each key of a request, and whether the key may be changed."""
     is_read = command.flags & commands.READONLY != 0 and not _may_write(command)
     if is_read or command.only_key or is_script(command):
-        positions = find_positions(command, argv)
-        for at in positions:
-            execution.lock(key_slot(argv[at]), not is_read)
-        return positions
+        return [(at, not is_read) for at in find_positions(command, argv)]
     try:
         found = command.keys_with_flags(argv)
     except ValueError:
         return []
     # XREADGROUP declares that it only reads its keys.
     has_sources = not all("RO" in flags for _, flags in found)
-    for at, flags in found:
-        execution.lock(key_slot(argv[at]), not (has_sources and "RO" in flags))
-    return [at for at, _ in found]
+    return [(at, not (has_sources and "RO" in flags)) for at, flags in found]
+
+
+def lock_keys(execution: Execution, command: Command, argv: list[bytes]) -> list[int]:
+    """Lock the slots of a request's keys, and return the keys' positions."""
+    positions: list[int] = []
+    for at, is_exclusive in find_accesses(command, argv):
+        execution.lock(key_slot(argv[at]), is_exclusive)
+        positions.append(at)
+    return positions
 
 
 def _may_write(command: Command) -> bool:
@@ -182,6 +186,7 @@ class Planner:
                 step.is_global = True
                 execution.lock_shard(step.slots[0], is_write)
             else:
+                step.has_keys = False
                 execution.lock(step.slots[0], False)
             execution.defer(step)
         return keys.merge_replies(steps, merge)

@@ -196,7 +196,7 @@ class ScriptPlans:
         self.on_call: Callable[[Session, int, list[bytes]], None] | None = None
         self._dispatcher = dispatcher
         self._engine = dispatcher.engine
-        self._missing_runs: dict[int, int] = {}  # of LOCAL_RUNS, by `_identify`
+        self._missing_runs: dict[int, int] = {}  # of LOCAL_RUNS, by `identify_script`
         self._idle: list[ScriptRunner] = []
         self._running: dict[ScriptRunner, None] = {}
         self._texts: dict[bytes, bytes] = {}  # by digest
@@ -240,10 +240,10 @@ class ScriptPlans:
 
     def has_used_other_shards(self, argv: list[bytes]) -> bool:
         """Return whether a script has recently needed more than the shard of its declared keys."""
-        return len(self._missing_runs) > 0 and _identify(argv) in self._missing_runs
+        return len(self._missing_runs) > 0 and identify_script(argv) in self._missing_runs
 
     def _note_run(self, argv: list[bytes], is_local: bool) -> None:
-        script = _identify(argv)
+        script = identify_script(argv)
         missing = self._missing_runs.pop(script, 0) - 1 if is_local else LOCAL_RUNS
         if len(self._missing_runs) >= MAX_REMEMBERED:
             self._missing_runs = {}
@@ -395,7 +395,7 @@ class ScriptPlans:
         return finish()
 
 
-def _identify(argv: list[bytes]) -> int:
+def identify_script(argv: list[bytes]) -> int:
     """Tell scripts apart. One script may be local with hash tags, and distributed without."""
     return hash(argv[1]) ^ (len(argv) > 3 and b"{" in argv[3])
 

@@ -1,0 +1,51 @@
+"""Checks that interleaved plans have the effect that they would have one after the other.
+
+Each plan of a transaction has a *turn*, its place in the serial order. The steps for one slot are
+executed in the order in which they are made. So the result equals the serial one, unless a plan
+makes a step after a later plan has made a conflicting one. This is timestamp ordering (Bernstein
+and Goodman, 1981), with turns as the timestamps.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+MESSAGES: Final = -1  # stands for a slot, so that published messages keep their order
+
+
+class OutOfTurn(Exception):
+    """Nothing has changed, and the plans have to run one after the other."""
+
+
+class Turns:
+    """The last turn that has read each slot, and the last that has written it.
+
+    >>> turns = Turns()
+    >>> turns.current = 1
+    >>> turns.use(7, is_write=False)
+    >>> turns.current = 0
+    >>> turns.use(7, is_write=False)
+    >>> turns.use(7, is_write=True)
+    Traceback (most recent call last):
+    sentrio.cluster.machine.transactions.turns.OutOfTurn
+    """
+
+    __slots__ = ("current", "_readers", "_writers")
+
+    def __init__(self) -> None:
+        self.current = 0  # the turn of the plan that is running
+        self._readers: dict[int, int] = {}
+        self._writers: dict[int, int] = {}
+
+    def use(self, slot: int, is_write: bool) -> None:
+        """Record a step of the current plan. Raises OutOfTurn."""
+        turn = self.current
+        if self._writers.get(slot, 0) > turn:
+            raise OutOfTurn
+        is_read_later = self._readers.get(slot, 0) > turn
+        if is_write:
+            if is_read_later:
+                raise OutOfTurn
+            self._writers[slot] = turn
+        elif not is_read_later:
+            self._readers[slot] = turn

@@ -1,0 +1,119 @@
+"""Runs the plans of a batch, so that those with several rounds share their round trips.
+
+A plan starts while earlier ones still wait for replies, unless the keys that they declare conflict.
+Scripts start even then: sixteen scripts that each pop from one list and then add to another take
+two round trips together. The order of the steps is checked (:class:`Turns`), and a script that has
+broken it is treated like other requests for a while.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.cluster.machine.transactions.coordinator import Coordinator
+from sentrio.cluster.machine.transactions.locks import Locks
+from sentrio.cluster.machine.transactions.steps import Finish, Plan, Rounds, reply_with
+from sentrio.cluster.machine.transactions.turns import Turns
+from sentrio.cluster.router.execution.job import Job
+
+MAX_WAITING: Final = 16  # plans at once. Each script among them needs an interpreter
+
+
+class RunningPlan:
+    """A job's plan in one attempt, with the attributes of the attempt that are its own."""
+
+    __slots__ = ("job", "turn", "plan", "context", "home_slot", "is_in_script", "keys", "finish")
+
+    def __init__(self, job: Job, turn: int, home_slot: int, is_sampled: bool) -> None:
+        self.job = job
+        self.turn = turn
+        self.plan: Plan | None = None
+        self.context = job.context
+        self.home_slot = home_slot
+        self.is_in_script = False
+        self.keys: list[bytes] | None = [] if is_sampled else None  # those that it has used
+        self.finish: Finish = _NO_REPLY
+
+    def enter(self, attempt: Coordinator) -> Plan:
+        """Let the attempt act for this plan, and return the plan."""
+        job = self.job
+        attempt.context = self.context
+        attempt.home_slot = self.home_slot
+        attempt.is_in_script = self.is_in_script
+        attempt.is_abandoned = job.is_abandoned
+        attempt.read_keys = job.read_keys
+        attempt.used_keys = self.keys
+        if attempt.turns is not None:
+            attempt.turns.current = self.turn
+        if self.plan is None:
+            self.plan = job.make_plan(attempt)
+        return self.plan
+
+
+_NO_REPLY: Final = reply_with(b"")
+
+
+class Interleaving:
+    """The plans of one shared attempt. ``waiting`` have made steps, and need their replies."""
+
+    def __init__(self, attempt: Coordinator) -> None:
+        self.waiting: list[RunningPlan] = []
+        self._attempt = attempt
+        attempt.collects_steps = True
+
+    def must_drain(self, job: Job) -> bool:
+        """Return whether the waiting plans must end before a job's plan starts."""
+        if len(self.waiting) >= MAX_WAITING:
+            return True
+        for running in self.waiting:
+            earlier = running.job
+            if not (earlier.is_optimistic and job.is_optimistic):
+                if _conflict(earlier.find_locks(), job.find_locks()):
+                    return True
+        return False
+
+    def start(self, running: RunningPlan) -> None:
+        """Run a plan until it needs a reply. Raises OutOfTurn."""
+        attempt = self._attempt
+        if not self.waiting:
+            attempt.turns = None  # no earlier plan is left that could come too late
+        elif attempt.turns is None:
+            attempt.turns = Turns()
+        if self._resume(running):
+            self.waiting.append(running)
+
+    def drain(self) -> Rounds:
+        """Run the waiting plans to their ends. Raises OutOfTurn, and what the attempt raises."""
+        while self.waiting:
+            yield from self._attempt.send_collected()
+            self.waiting = [running for running in self.waiting if self._resume(running)]
+
+    def close(self) -> None:
+        """End the waiting plans, because the attempt has failed."""
+        for running in self.waiting:
+            assert running.plan is not None
+            running.plan.close()
+        self.waiting = []
+
+    def _resume(self, running: RunningPlan) -> bool:
+        """Continue a plan. Return whether it has not ended."""
+        attempt = self._attempt
+        plan = running.enter(attempt)
+        try:
+            attempt.collected += next(plan)
+        except StopIteration as end:
+            running.finish = end.value
+            return False
+        running.context = attempt.context
+        running.is_in_script = attempt.is_in_script
+        return True
+
+
+def _conflict(one: Locks, other: Locks) -> bool:
+    """Return whether requests conflict. One that declares no keys may use any."""
+    if not one or not other:
+        return True
+    for slot, is_exclusive in one.items():
+        if slot in other and (is_exclusive or other[slot]):
+            return True
+    return False
