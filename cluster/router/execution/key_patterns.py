@@ -6,7 +6,6 @@ memory, by the Space-Saving algorithm (Metwally, Agrawal and El Abbadi, 2005).
 
 from __future__ import annotations
 
-import os
 import re
 from typing import Final
 
@@ -20,7 +19,7 @@ MAX_PATTERNS: Final = 6  # of one entry
 MAX_KEY_BYTES: Final = 80
 FIELD_PREFIX: Final = "router_cross_shard_"
 
-_SEPARATORS: Final = b":/."
+_SEPARATORS: Final = (b":", b"/", b".")
 _IDENTIFIER: Final = re.compile(rb"[\w-]*\d[\w-]*")  # a word with a digit
 _UNSAFE: Final = re.compile(rb"[^!-~]|[,=|]")  # for a field of INFO
 
@@ -40,7 +39,9 @@ def suggest_hash_tag(keys: list[bytes]) -> bytes:
         shared.intersection_update(_IDENTIFIER.findall(key))
     if shared:
         return b"{*}"
-    prefix = os.path.commonprefix(keys)  # noqa: RUF071 (they are not paths)
+    prefix = min(keys)
+    while not max(keys).startswith(prefix):
+        prefix = prefix[:-1]
     end = max([prefix.rfind(separator) for separator in _SEPARATORS])
     tag = prefix[:end] if end > 0 else min(keys).partition(b":")[0]
     return b"{%b}" % _generalize(tag.replace(b"{", b"").replace(b"}", b""))
