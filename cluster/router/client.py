@@ -64,6 +64,8 @@ class Client(Sender):
     - ``user``, ``password``: its credentials; empty if it has not authenticated.
     - ``is_admitted``: a node has accepted it, with or without a password.
     - ``blocking_pool``: connections borrowed for blocking commands, or None.
+    - ``pop_depth``: the place of the key that served its last pop on several shards, from 1.
+    - ``skipped_attempts``: how many of its next blocking commands are expected to find nothing.
     - ``home_slot``: the slot whose owner executes its keyless requests.
     - ``pubsub_pool``: the connections that carry its subscriptions, or None.
     - ``pubsub_node``: the node that serves its channel and pattern subscriptions.
@@ -88,6 +90,8 @@ class Client(Sender):
         "user",
         "password",
         "blocking_pool",
+        "pop_depth",
+        "skipped_attempts",
         "is_admitted",
         "home_slot",
         "pubsub_pool",
@@ -116,6 +120,8 @@ class Client(Sender):
         self.user = b""
         self.password = b""
         self.blocking_pool: Pool | None = None
+        self.pop_depth = 1
+        self.skipped_attempts = 0
         self.is_admitted = False
         # The same for all clients of all routers, so that publishers and subscribers meet at one
         # node. A message then needs no hop on the bus, and its number of receivers is exact.

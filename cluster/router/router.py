@@ -17,7 +17,7 @@ from sentrio.cluster.router.execution.coordination import Coordination
 from sentrio.cluster.router.planning.broadcasts import Broadcasts
 from sentrio.cluster.router.planning.scripts import ScriptPlans
 from sentrio.cluster.router.sessions.auth_gate import AuthGate
-from sentrio.cluster.router.sessions.blocking import BlockingRouter
+from sentrio.cluster.router.sessions.blocking.routing import BlockingRouter
 from sentrio.cluster.router.sessions.broadcasting import Broadcasting
 from sentrio.cluster.router.sessions.caching import Caching
 from sentrio.cluster.router.sessions.cross_slot import CrossSlotRequests
@@ -95,12 +95,12 @@ class Router(Component):
         self.rights = Rights(server, dispatcher, broadcasting)
         cross_slot = CrossSlotRequests(handlers, self.coordination, scripts, broadcasting)
         transactions = TransactionRouter(handlers, cross_slot, broadcasts)
-        self.waiting = BlockingRouter(handlers, cross_slot, self._start)
+        self.blocking = BlockingRouter(handlers, cross_slot, self._start)
         self._subscriptions = Subscriptions(handlers, dispatcher)
         Caching(handlers, dispatcher)
         Scans(handlers, dispatcher)
         self.guard = RouterGuard(
-            handlers, logins, self.rights, transactions, cross_slot, broadcasting, self.waiting
+            handlers, logins, self.rights, transactions, cross_slot, broadcasting, self.blocking
         )
 
         self._peers = Peers(server, dispatcher, self.discovery)
@@ -125,6 +125,7 @@ class Router(Component):
         password = config.text("masterauth") or config.text("requirepass")
         self.discovery.log_in(Credentials(user, password))
         self.coordination.masters.log_in(user.encode(), password.encode())
+        self.blocking.table.log_in(user.encode(), password.encode())
         self.rights.log_in(user.encode(), password.encode())
 
     def sections(self) -> Sequence[Section]:
@@ -143,6 +144,7 @@ class Router(Component):
             ("router_distributed_requests", self.coordination.executed),
             ("router_transaction_batches", self.coordination.committed),
             ("router_transaction_retries", self.coordination.retries),
+            ("router_awaited_keys", len(self.blocking.table.queues)),
             ("router_recoveries", self.recoveries.count),
             ("router_slow_reads", len(self._claims.running)),
             *self.coordination.patterns.collect(),
@@ -162,7 +164,7 @@ class Router(Component):
     def tick(self, now_ns: int) -> None:
         self.dispatcher.close_stale()
         self._watchdog.tick(now_ns)
-        self.waiting.tick(now_ns)
+        self.blocking.table.tick(now_ns)
         self._claims.tick()
         self.rights.tick(now_ns)
         self.coordination.tick(now_ns)
@@ -182,7 +184,7 @@ class Router(Component):
         for key, pool in list(dispatcher.shared.items()):
             if key not in used and not pool.is_busy:
                 dispatcher.close_pool(pool)
-        self.waiting.close_idle()
+        self.blocking.pools.close_idle()
         self._pool_limit = max(MIN_POOL_LIMIT, 2 * len(dispatcher.shared))
 
     def _list_clients(self) -> list[Client]:
@@ -206,7 +208,7 @@ class Router(Component):
         if isinstance(client, Client):
             self._subscriptions.forget(client)
             self._monitoring.forget(session)
-            self.waiting.release_pool(client)
+            self.blocking.pools.release(client)
             client.close_own_pool()
 
     def _start(self, task: Callable[[], Awaitable[None]]) -> None:

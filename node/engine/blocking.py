@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 from sortedcontainers import SortedList
 
+from sentrio.node.engine.proxies import NO_WAIT_MS
 from sentrio.node.engine.session import GATE_NO_KEYSPACE
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
 
@@ -45,6 +46,7 @@ class Wait:
         "timeout_reply",
         "serial",
         "on_end",
+        "on_alarm",
         "unblockable",
         "is_paused",
         "spent",
@@ -73,6 +75,7 @@ class Wait:
         self.timeout_reply = timeout_reply
         self.serial = serial  # increases with every wait
         self.on_end: Callable[[Wait], None] | None = None  # called when the wait ends in any way
+        self.on_alarm: Callable[[], None] | None = None  # called instead of running it again
         self.unblockable = True  # whether CLIENT UNBLOCK can end it; not during a pause
         # The request is held by a pause, which may outlast the client's timeout. It is dropped if
         # the client's input ends.
@@ -185,7 +188,7 @@ class Blocking:
         The handler must return the result: NO_REPLY, or ``timeout_reply`` if the client cannot
         block (in a transaction, for example).
         """
-        if session.deny_blocking:
+        if session.deny_blocking or (timeout_ms == NO_WAIT_MS and session.is_proxy):
             return timeout_reply
         if session.blocked is None:
             wait = self.wait(session, argv, timeout_ms, timeout_reply)
@@ -301,6 +304,7 @@ class Blocking:
                 del wait.db.blocking_keys[key]
             elif wait.wakes_on_replace:
                 wait.db.blocking_keys[key] -= 1
+        wait.on_alarm = None
         on_end, wait.on_end = wait.on_end, None  # the callback's owner usually refers to the wait
         if on_end is not None:
             on_end(wait)
@@ -327,7 +331,10 @@ class Blocking:
         while alarms and alarms[0][0] <= now:
             wait = alarms[0][2]
             self._cancel_alarm(wait)
-            self._resume_if_waiting(wait)
+            if wait.on_alarm is None:
+                self._resume_if_waiting(wait)
+            else:
+                wait.on_alarm()
         deadlines = self._deadlines
         while deadlines and deadlines[0][0] <= now:
             wait = deadlines[0][2]

@@ -50,6 +50,10 @@ UNKNOWN_TICKET: Final = Error(b"TRYAGAIN The ticket of the slow read has expired
 CROWDED: Final = Error(b"TRYAGAIN All children for slow reads are busy")
 CANCELLED: Final = Error(refusals.SLOW_READ_CANCELLED)
 
+# With this timeout, a proxy's blocking command ends at once if it finds nothing. So the proxy can
+# try it on a shared connection.
+NO_WAIT_MS: Final = 1
+
 ROUTER_NAME: Final = b"sentrio-router"  # of all connections that a router opens
 # The names that a sentinel gives to its two connections to a server (``setClientName`` in Redis's
 # sentinel.c).

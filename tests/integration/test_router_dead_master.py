@@ -78,7 +78,11 @@ def test_wait_counts_no_replicas_for_it(client: Client) -> None:
 
 
 def test_blocked_commands_end_at_their_timeouts(scene: Scene) -> None:
-    requests = ("BLPOP a b 0.01", "BLMOVE a b LEFT LEFT 0.01", "XREAD BLOCK 10 STREAMS a b $ $")
+    requests = (
+        "BLPOP {a}list b 0.01",
+        "BLMOVE {a}list b LEFT LEFT 0.01",
+        "XREAD BLOCK 10 STREAMS {a}list b $ $",
+    )
     with ExitStack() as stack:
         clients = [stack.enter_context(Client(scene.router, 3)) for _ in requests]
         for each, request in zip(clients, requests, strict=True):

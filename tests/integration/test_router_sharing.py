@@ -446,15 +446,13 @@ def test_a_group_may_be_called_streams(cluster: Cluster, router: int, client: Cl
 def test_few_rights_suffice_to_wait_for_several_slots(
     cluster: Cluster, router: int, client: Client
 ) -> None:
-    """Without CLIENT TRACKING, the router is not told when the keys change."""
+    """The router tracks the keys with its own login."""
     assert client("ACL", "SETUSER", "worker", "on", ">pw", "~*", "+@list") == OK
     with Client(router) as worker:
         assert worker("AUTH", "worker", "pw") == OK
         call(cluster[0], "CONFIG", "RESETSTAT")
         worker.send("BLPOP", "a", "b", 0)
-        cluster.wait_until(
-            lambda: "cmdstat_cluster|transaction_ro" in cluster[0].info("commandstats")
-        )
+        cluster.wait_until(lambda: "cmdstat_llen" in cluster[0].info("commandstats"))
         assert client("RPUSH", "a", "job") == 1
         assert worker.read() == [b"a", b"job"]
 

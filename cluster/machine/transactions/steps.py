@@ -152,6 +152,7 @@ class Execution(ABC):
     may_offload    each plan is that of a single read, whose steps may be slow
     turns          checks the order of the steps while several plans are interleaved
     sources        the replies to the CHECK of scripts, by their first two words
+    passed_pops    the pops whose keys before the last are missing, each with its context's words
     is_abandoned   returns whether the client no longer wants a reply
     """
 
@@ -166,6 +167,7 @@ class Execution(ABC):
         self.may_offload = False
         self.turns: Turns | None = None
         self.sources: dict[tuple[bytes, bytes], tuple[bytes, int]] = {}
+        self.passed_pops: list[list[bytes]] = []
         self.is_abandoned: Callable[[], bool] = bool
         self.deferred: list[Step] = []  # not sent yet
         self._afterwards: list[Step] = []

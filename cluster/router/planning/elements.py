@@ -6,12 +6,12 @@ they become reads and single-key writes, which take as long as the command does 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
 from sentrio.cluster.machine.transactions.messages import CHECK, READ, WRITE
-from sentrio.cluster.machine.transactions.steps import Execution, Plan, Round, Step, reply_with
+from sentrio.cluster.machine.transactions.steps import Execution, Plan, Step, reply_with
 from sentrio.cluster.router.encoded import NULLS, read_items, read_number, read_text, write_items
 from sentrio.cluster.router.planning.keys import find_error, merge_replies
 from sentrio.node.engine.command import Command
@@ -34,27 +34,30 @@ def _write(execution: Execution, name: bytes, key: bytes, *words: bytes) -> Step
 def plan_pop(
     execution: Execution, command: Command, argv: list[bytes], positions: list[int]
 ) -> Plan:
-    """BLPOP, LMPOP and their relatives: the same command for the first key that exists."""
+    """BLPOP, LMPOP and their relatives: the same command for the first key that exists.
+
+    The last key needs no test. So when the workers of a job queue share a transaction, and the
+    keys before it are missing, only the first of their equal pops costs a round trip.
+    """
     head = argv[: positions[0]]
     if command.name.endswith(b"mpop"):
         head[-1] = b"1"
-    pops = [
-        execution.make(WRITE, [*head, argv[at], *argv[positions[-1] + 1 :]], key_slot(argv[at]))
-        for at in positions
-    ]
-    check = execution.make(CHECK, argv, pops[0].slots[0])
-    tests = [_read(execution, b"EXISTS", argv[at]) for at in positions]
-    yield from execution.run([check, *tests])
-    if not find_error([check]):
-        for pop, test in zip(pops, tests, strict=True):
-            if read_number(test.reply):
-                execution.defer(pop)
-                return merge_replies([pop], _take_only)
-    return reply_with(check.reply)
-
-
-def _take_only(replies: list[bytes]) -> bytes:
-    return replies[0]
+    key = argv[positions[-1]]
+    request = execution.context.words + argv
+    if request not in execution.passed_pops:
+        check = execution.make(CHECK, argv, key_slot(argv[positions[0]]))
+        tests = [_read(execution, b"EXISTS", argv[at]) for at in positions[:-1]]
+        yield from execution.run([check, *tests])
+        if find_error([check]):
+            return reply_with(check.reply)
+        existing = [test.argv[1] for test in tests if read_number(test.reply)]
+        if existing:
+            key = existing[0]
+        else:
+            execution.passed_pops.append(request)
+    pop = execution.make(WRITE, [*head, key, *argv[positions[-1] + 1 :]], key_slot(key))
+    execution.defer(pop)
+    return lambda: pop.reply
 
 
 def plan_list_move(
@@ -116,25 +119,6 @@ def plan_set_move(
         execution.defer(_write(execution, b"SREM", source, member), False)
         execution.defer(_write(execution, b"SADD", target, member), False)
     return reply_with(is_member.reply)
-
-
-def find_ready(
-    execution: Execution, command: Command, argv: list[bytes], positions: list[int]
-) -> Generator[Round, None, bool]:
-    """Return whether one server would run a blocked command again. Its keys must be locked.
-
-    It does for a key with elements of the awaited type, and ignores keys of other types.
-    """
-    if command.name == b"xreadgroup":
-        return True  # it fails when a stream is replaced
-    tests: list[Step] = []
-    for at in positions[:1] if command.name in LIST_MOVES else positions:
-        words = [b"ZCARD" if command.name.startswith(b"bz") else b"LLEN", argv[at]]
-        if command.name == b"xread":
-            words = [b"XREAD", b"COUNT", b"1", b"STREAMS", argv[at], argv[at + len(positions)]]
-        tests.append(execution.make(READ, words, key_slot(argv[at]), False))
-    yield from execution.run(tests)
-    return any(not test.reply.startswith((b"-WRONGTYPE ", b":0\r\n", *NULLS)) for test in tests)
 
 
 def has_total_limit(command: Command, argv: list[bytes], positions: list[int]) -> bool:

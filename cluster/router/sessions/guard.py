@@ -11,7 +11,7 @@ from typing import Final
 from sentrio.cluster.mode.routing import FIRST, find_kind
 from sentrio.cluster.router.call import MULTI_SLOT, NO_SLOT, Call, is_local
 from sentrio.cluster.router.client import Client, Handler, Handlers
-from sentrio.cluster.router.sessions.blocking import BlockingRouter
+from sentrio.cluster.router.sessions.blocking.routing import BlockingRouter
 from sentrio.cluster.router.sessions.broadcasting import Broadcasting
 from sentrio.cluster.router.sessions.cross_slot import CrossSlotRequests, may_share
 from sentrio.cluster.router.sessions.logins import Logins

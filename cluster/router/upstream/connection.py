@@ -151,10 +151,9 @@ class PipelinedConnection:
         """The bytes of encoded requests that are unsent, and of the reply that is incomplete."""
         return (0 if self._unsent is None else len(self._unsent)) + self.splitter.size
 
-    def find_slots(self) -> set[int]:
-        """Return the slots of all requests that have not been executed yet."""
-        slots = {request.slot for request in self._sent[self._answered :] + self.queue}
-        return slots | {request.slot for request, _ in self.refused}
+    def list_unexecuted(self) -> list[Request]:
+        """Return all requests that have not been executed yet."""
+        return self._sent[self._answered :] + self.queue + [request for request, _ in self.refused]
 
     def take_queue(self) -> list[Request]:
         """Remove and return the requests that were not sent."""

@@ -629,7 +629,7 @@ class Dispatcher(PoolDriver):
                 if pool.on_move is not None:
                     for slot in slots:
                         pool.on_move(slot)
-                for slot in slots & upstream.find_slots():
+                for slot in slots & {request.slot for request in upstream.list_unexecuted()}:
                     upstream.hold_slot(slot)
 
     def assign(self, owners: list[UpstreamNode | None]) -> None:

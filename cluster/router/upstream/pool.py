@@ -140,6 +140,8 @@ class Pool:
         """Close all connections. Requests without a reply get none."""
         for upstream in list(self.upstreams.values()):
             upstream.close()
+            for request in upstream.list_unexecuted():
+                request.connection = None  # it would form a reference cycle
         self.holds = {}
         # The callbacks belong to the pool's client, and would form a reference cycle with it.
         self.prepare = None

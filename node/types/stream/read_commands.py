@@ -46,7 +46,7 @@ NEW_ENTRIES: Final = -1
 
 
 @mypyc_attr(acyclic=True, free_list_len=1)
-class _ReadOptions:
+class ReadOptions:
     """The arguments of XREAD or XREADGROUP.
 
     count      the maximum number of entries per stream
@@ -168,7 +168,7 @@ class _ReadReply:
 
     __slots__ = ("_count", "_found", "_max_size", "_options", "_out", "_protocol")
 
-    def __init__(self, ctx: Session, options: _ReadOptions) -> None:
+    def __init__(self, ctx: Session, options: ReadOptions) -> None:
         self._protocol = ctx.protocol
         # Bound the reply while building it, since a request may repeat a key many times.
         self._max_size = ctx.engine.output_limits.find_reply_limit(ctx)
@@ -244,7 +244,7 @@ class _ReadReply:
     history=[("8.10.0", "New options `MAXCOUNT` and `MAXSIZE`.")],
 )
 def xread(ctx: Session, argv: list[bytes]) -> Reply:
-    options = _ReadOptions(argv, False, ctx.now)
+    options = ReadOptions(argv, False, ctx.now)
     db = ctx.db
     at = options.ids_index
     waiting = argv
@@ -317,7 +317,7 @@ def xread(ctx: Session, argv: list[bytes]) -> Reply:
     ],
 )
 def xreadgroup(ctx: Session, argv: list[bytes]) -> Reply:
-    options = _ReadOptions(argv, True, ctx.now)
+    options = ReadOptions(argv, True, ctx.now)
     db = ctx.db
     at = options.ids_index
     # Nothing may change before all arguments have been checked.
@@ -412,7 +412,7 @@ def touch_consumer(
 def _read_history(
     ctx: Session,
     name: bytes,
-    options: _ReadOptions,
+    options: ReadOptions,
     value: Stream,
     group: ConsumerGroup,
     consumer: Consumer,
@@ -448,7 +448,7 @@ def _read_history(
 def _deliver(
     ctx: Session,
     name: bytes,
-    options: _ReadOptions,
+    options: ReadOptions,
     value: Stream,
     group: ConsumerGroup,
     consumer: Consumer,
@@ -495,7 +495,7 @@ def _deliver(
 def _claim_and_read(
     ctx: Session,
     name: bytes,
-    options: _ReadOptions,
+    options: ReadOptions,
     value: Stream,
     group: ConsumerGroup,
     consumer: Consumer,
@@ -530,7 +530,7 @@ def _claim_and_read(
 def _claim(
     ctx: Session,
     name: bytes,
-    options: _ReadOptions,
+    options: ReadOptions,
     value: Stream,
     group: ConsumerGroup,
     consumer: Consumer,
@@ -576,7 +576,7 @@ def _write_delivery(out: BytesWriter, entry: StreamEntry, idle: int, count: int)
     out.write(b":%d\r\n:%d\r\n" % (idle, count))
 
 
-def _schedule_claim_retry(ctx: Session, options: _ReadOptions, streams: list[Stream]) -> None:
+def _schedule_claim_retry(ctx: Session, options: ReadOptions, streams: list[Stream]) -> None:
     """Schedule the blocked command to run again when the first pending entry becomes claimable."""
     earliest = NEVER
     for value in streams:

@@ -26,7 +26,7 @@ from sentrio.node.types.zset.value import SortedSet
 GROUP: Final = Group("sorted-set")
 
 # Maps each keyword to whether it pops the highest scores.
-_ENDS: Final = {b"min": False, b"max": True}
+SCORE_ENDS: Final = {b"min": False, b"max": True}
 
 
 def _take(ctx: Session, name: bytes, value: SortedSet, count: int, highest: bool) -> list[Entry]:
@@ -102,7 +102,7 @@ def _pop_first(ctx: Session, names: list[bytes], highest: bool, count: int) -> R
     syntax="numkeys key [key ...] <MIN | MAX> [COUNT count]",
 )
 def zmpop(ctx: Session, argv: list[bytes]) -> Reply:
-    names, highest, count = parse_multi_pop(argv, 1, _ENDS)
+    names, highest, count = parse_multi_pop(argv, 1, SCORE_ENDS)
     reply = _pop_first(ctx, names, highest, count)
     return NULL_ARRAY if reply is None else reply
 
@@ -118,7 +118,7 @@ def zmpop(ctx: Session, argv: list[bytes]) -> Reply:
     syntax="timeout:double numkeys key [key ...] <MIN | MAX> [COUNT count]",
 )
 def bzmpop(ctx: Session, argv: list[bytes]) -> Reply:
-    names, highest, count = parse_multi_pop(argv, 2, _ENDS)
+    names, highest, count = parse_multi_pop(argv, 2, SCORE_ENDS)
     timeout = timeout_ms(argv[1], ctx.now)
     reply = _pop_first(ctx, names, highest, count)
     if reply is not None:

@@ -1,0 +1,374 @@
+"""The clients that wait in the router because their keys are on several shards.
+
+Each awaited key has a queue, in the order of the clients' arrival. For the whole queue, the router
+*reads* how much the key has to offer, over a connection with CLIENT TRACKING. So the node reports
+the key's next change, upon which the router reads again. It then wakes only as many clients as the
+key can serve, from the head of the queue. A woken client makes an attempt, which decides what it
+gets: a reading is only a hint.
+
+Nodes do not report everything: not changes of consumer groups, and not a slot that moves away while
+the key does not exist. So a reading is also repeated when it is a second old, at a bounded rate.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import islice
+from typing import Final
+
+from sentrio.cluster.router.encoded import NULLS, read_items, read_number, read_pairs, read_text
+from sentrio.cluster.router.sessions.blocking.arguments import (
+    CLAIM,
+    GROUP,
+    LIST,
+    SORTED_SET,
+    STREAM,
+)
+from sentrio.cluster.router.upstream.dispatcher import Dispatcher
+from sentrio.cluster.router.upstream.identity import Identity
+from sentrio.cluster.router.upstream.node import UpstreamNode
+from sentrio.cluster.router.upstream.pool import Pool
+from sentrio.node.protocol import refusals, retries
+from sentrio.node.protocol.replies import ERROR
+from sentrio.node.protocol.resp import encode_error
+from sentrio.node.protocol.slots import key_slot
+from sentrio.node.types.stream.entry_id import parse_id
+
+MAX_READING_AGE_NS: Final = 1_000_000_000
+MAX_REPEATED_READINGS: Final = 10  # in one tick
+MAX_UNUSED_NS: Final = 10_000_000_000  # then the tracking connections are closed
+UNLIMITED: Final = 1 << 200  # an offer that wakes all members of a queue
+TRACKING: Final = [b"CLIENT", b"TRACKING", b"ON"]
+WRONG_TYPE: Final = b"-WRONGTYPE "
+
+QueueName = tuple[int, bytes, int, bytes]
+"""The database, the key, the kind of what is awaited, and the consumer group."""
+
+
+class QueueMember:
+    """A blocked command, as its queues see it.
+
+    - ``serial``: increases with the time of arrival.
+    - ``demand``: how much of a key's offer it takes at most.
+    - ``is_idle``: it is in its queues, and is not making an attempt.
+    """
+
+    __slots__ = ("serial", "demand", "is_idle")
+
+    def __init__(self, serial: int, demand: int) -> None:
+        self.serial = serial
+        self.demand = demand
+        self.is_idle = False
+
+    def wake(self, queue: KeyQueue) -> None:
+        """Make an attempt, and call :meth:`KeyQueue.end_attempt` afterwards."""
+        raise NotImplementedError
+
+    def note_reading(self, queue: KeyQueue) -> None:
+        """Continue after the reading that :meth:`KeyQueue.read_for` has asked for."""
+        raise NotImplementedError
+
+    def finish(self, wire: bytes) -> None:
+        """Leave all queues, and reply to the client."""
+        raise NotImplementedError
+
+
+class KeyQueue:
+    """The commands that wait for the same thing in one key.
+
+    - ``members``: in the order of their serials, each with the least offer that serves it.
+    - ``is_current``: the last reading has arrived, and the key is not known to have changed since.
+    - ``is_wrong_type``: that reading has found a value of another type.
+    - ``covered``: the serial of the last command that had arrived when that reading was sent.
+    - ``version``: increases whenever the key may have changed.
+    - ``read_ns``: when the last reading was sent, in monotonic nanoseconds.
+    """
+
+    def __init__(self, table: QueueTable, name: QueueName) -> None:
+        self.name = name
+        self.key = name[1]
+        self.members: dict[QueueMember, int] = {}
+        self.is_current = False
+        self.is_wrong_type = False
+        self.covered = 0
+        self.version = 0
+        self.read_ns = 0
+        self._table = table
+        self._last_serial = 0  # the greatest among all members so far
+        # The number of elements, or a stream's last ID. 0 from the end of an attempt until a later
+        # reading arrives, because the attempt may have taken what an earlier one has counted.
+        self._offer = 0
+        self._claimed = 0  # the demand of the woken members whose attempts have not ended
+        self._futile_version = -1  # at which an attempt has found nothing, despite the offer
+        self._last_wire = b""
+        self._is_reading = False
+        self._must_read = False  # another reading follows the one in flight
+        self._is_outdated = False  # an attempt has ended since the reading in flight was sent
+        self._reading_serial = 0  # becomes `covered` when the reading in flight arrives
+        # The members to tell of the reading in flight, and of the next one.
+        self._notified: list[QueueMember] = []
+        self._notified_next: list[QueueMember] = []
+
+    @property
+    def has_idle_member(self) -> bool:
+        return any(member.is_idle for member in self.members)
+
+    def add(self, member: QueueMember, minimum: int) -> None:
+        """Put a command in its place. A later one may have ended its first attempt sooner."""
+        self.members[member] = min(minimum, self.members.get(member, minimum))
+        if member.serial < self._last_serial:
+            self.members = dict(sorted(self.members.items(), key=lambda item: item[0].serial))
+        self._last_serial = max(self._last_serial, member.serial)
+
+    def remove(self, member: QueueMember) -> None:
+        """Remove a command. An empty queue ends, as soon as it has no reading in flight."""
+        del self.members[member]
+        if member in self._notified_next:
+            self._notified_next = [each for each in self._notified_next if each is not member]
+        if not self.members and not self._is_reading:
+            self._table.discard(self)
+
+    # Waking.
+
+    def wake_members(self) -> None:
+        """Wake as many idle members as the last reading can serve, in their order."""
+        if self._futile_version == self.version:
+            return
+        offer = self._offer - self._claimed
+        chosen: list[QueueMember] = []
+        for member, minimum in self.members.items():
+            if offer <= 0:
+                break
+            if member.is_idle and minimum <= offer:
+                offer -= member.demand
+                chosen.append(member)
+        for member in chosen:
+            if member.is_idle:  # an earlier one's attempt may have ended at once, and woken it
+                self.wake(member)
+
+    def wake(self, member: QueueMember) -> None:
+        """Let an idle member make an attempt."""
+        self._claimed += member.demand
+        member.wake(self)
+
+    def end_attempt(self, member: QueueMember, futile_version: int) -> None:
+        """Note the end of a woken member's attempt.
+
+        If it has found nothing, ``futile_version`` is the version at which it was woken, else -1.
+        """
+        self._claimed -= member.demand
+        assert self._claimed >= 0
+        self._futile_version = max(self._futile_version, futile_version)
+        self._offer = 0
+        self._is_outdated = True
+        self.refresh()
+
+    # Readings.
+
+    def note_change(self) -> None:
+        """Read the key again, because it may have changed."""
+        self.version += 1
+        self.refresh()
+
+    def refresh(self) -> None:
+        """Read the key again if a member is idle. Otherwise the next one to be idle asks for it."""
+        self.is_current = False
+        if self.has_idle_member:
+            self.read()
+
+    def read_for(self, member: QueueMember) -> None:
+        """Read the key, and tell the member when that reading has arrived."""
+        self._notified_next.append(member)
+        self.read()
+
+    def read(self) -> None:
+        """Send a reading, at once or after the one in flight."""
+        self.is_current = False
+        if self._is_reading:
+            self._must_read = True
+            return
+        self._is_reading = True
+        self._must_read = self._is_outdated = False
+        self._notified, self._notified_next = self._notified_next, []
+        self._reading_serial = self._table.serial
+        self._table.send_reading(self, _make_reading(self.key, self.name[2]), self._take_reading)
+
+    def _take_reading(self, wire: bytes) -> None:
+        self._is_reading = False
+        notified, self._notified = self._notified, []
+        if not self.members:
+            self._table.discard(self)
+            return
+        offer = _read_offer(wire, self.name[2], self.name[3])
+        if offer < 0:
+            self._notified_next += [member for member in notified if member in self.members]
+            self._fail(wire)
+            return
+        if wire != self._last_wire:
+            self.version += 1  # also after a change that the node has not reported
+        self._last_wire = wire
+        self._offer = 0 if self._is_outdated else offer
+        self.is_wrong_type = wire.startswith(WRONG_TYPE)
+        self.covered = self._reading_serial
+        self.is_current = not (self._must_read or self._is_outdated)
+        if self._is_outdated:
+            self._notified_next += [member for member in notified if member in self.members]
+            notified = []
+        self.wake_members()
+        for member in notified:
+            member.note_reading(self)
+        if not self.is_current and not self._is_reading:
+            if self._notified_next or self.has_idle_member:
+                self.read()
+
+    def _fail(self, wire: bytes) -> None:
+        """Pass the error of a reading on to the idle members, unless the next reading may work."""
+        if wire.startswith((retries.BUSY, retries.UNCONFIRMED)):
+            return
+        for member in list(self.members):
+            if member.is_idle:
+                member.finish(explain_denial(wire))
+
+
+class QueueTable:
+    """All queues, and the connections on which the router reads their keys with its own login."""
+
+    def __init__(self, dispatcher: Dispatcher) -> None:
+        self.serial = 0  # that of the last command that has arrived
+        self.queues: dict[QueueName, KeyQueue] = {}  # in the order of their last readings
+        self._dispatcher = dispatcher
+        self._by_key: dict[bytes, list[KeyQueue]] = {}  # invalidations do not name a database
+        self._pools: dict[int, Pool] = {}  # by database
+        self._user = self._password = b""
+        self._used_ns = 0  # when a request was last sent over one of them
+        self._moved_ns = -1
+
+    def log_in(self, user: bytes, password: bytes) -> None:
+        """Set the router's own login for new connections."""
+        self._user, self._password = user if password else b"", password
+        for db, pool in self._pools.items():
+            pool.identity = Identity(self._user, self._password, 3, db)
+
+    def find(self, name: QueueName) -> KeyQueue:
+        """Return a queue. If it is new, the caller must add a member."""
+        queue = self.queues.get(name)
+        if queue is None:
+            queue = self.queues[name] = KeyQueue(self, name)
+            self._by_key.setdefault(queue.key, []).append(queue)
+        return queue
+
+    def discard(self, queue: KeyQueue) -> None:
+        """Forget a queue without members."""
+        assert not queue.members
+        del self.queues[queue.name]
+        same_key = self._by_key[queue.key]
+        same_key.remove(queue)
+        if not same_key:
+            del self._by_key[queue.key]
+
+    def send_reading(
+        self, queue: KeyQueue, argv: list[bytes], on_reply: Callable[[bytes], None]
+    ) -> None:
+        """Send a request for a queue's key, after which the node reports the key's next change."""
+        self._note_reading(queue)
+        self._dispatcher.ask(self.find_pool(queue.name[0]), argv, key_slot(queue.key), on_reply)
+
+    def _note_reading(self, queue: KeyQueue) -> None:
+        queue.read_ns = self._dispatcher.engine.ended_ns
+        self.queues[queue.name] = self.queues.pop(queue.name)
+
+    def find_pool(self, db: int) -> Pool:
+        """Return the tracking connections for a database."""
+        self._used_ns = self._dispatcher.engine.ended_ns
+        pool = self._pools.get(db)
+        if pool is None:
+            identity = Identity(self._user, self._password, 3, db)
+            pool = self._pools[db] = self._dispatcher.open_pool(
+                identity, self._invalidate, self._note_loss, self._note_move
+            )
+            pool.setup_requests = [TRACKING]
+        return pool
+
+    def tick(self, now_ns: int) -> None:
+        """Repeat the oldest readings, or close the connections if they have long been unused."""
+        for queue in list(islice(self.queues.values(), MAX_REPEATED_READINGS)):
+            if now_ns - queue.read_ns >= MAX_READING_AGE_NS and queue.name in self.queues:
+                self._note_reading(queue)
+                if queue.name[2] == CLAIM:
+                    queue.version += 1  # entries become idle without any change
+                queue.refresh()
+        if self._pools and not self.queues and now_ns - self._used_ns > MAX_UNUSED_NS:
+            if not any(pool.is_busy for pool in self._pools.values()):
+                while self._pools:
+                    self._dispatcher.close_pool(self._pools.popitem()[1])
+
+    def _invalidate(self, wire: bytes) -> None:
+        keys = read_items(wire)[1]
+        if keys in NULLS:
+            self._invalidate_all()
+            return
+        for item in read_items(keys):
+            for queue in list(self._by_key.get(read_text(item), [])):
+                queue.note_change()
+
+    def _invalidate_all(self) -> None:
+        for queue in list(self.queues.values()):
+            queue.note_change()
+
+    def _note_loss(self, node: UpstreamNode) -> None:
+        self._invalidate_all()
+
+    def _note_move(self, slot: int) -> None:
+        now_ns = self._dispatcher.engine.ended_ns
+        if now_ns != self._moved_ns:  # thousands of slots may move at once
+            self._moved_ns = now_ns
+            self._invalidate_all()
+
+
+def explain_denial(wire: bytes) -> bytes:
+    """Return a client's error for that of a request which the router has sent as itself."""
+    if wire.startswith(retries.DENIALS):
+        return encode_error(refusals.ROUTER_LACKS_RIGHTS % wire[1:-2])
+    return wire
+
+
+def make_last_entry_request(key: bytes) -> list[bytes]:
+    """Return the request whose reply :func:`read_last_id` takes."""
+    return [b"XREVRANGE", key, b"+", b"-", b"COUNT", b"1"]
+
+
+def read_last_id(wire: bytes) -> bytes:
+    """Return the ID of a stream's last entry, or b"" if it has none."""
+    entries = read_items(wire)
+    return read_text(read_items(entries[0])[0]) if entries else b""
+
+
+def _make_reading(key: bytes, kind: int) -> list[bytes]:
+    if kind == LIST:
+        return [b"LLEN", key]
+    if kind == SORTED_SET:
+        return [b"ZCARD", key]
+    return make_last_entry_request(key) if kind == STREAM else [b"XINFO", b"GROUPS", key]
+
+
+def _read_offer(wire: bytes, kind: int, group: bytes) -> int:
+    """Return what a key has to offer, given the reply to a reading, or -1 if that has failed.
+
+    The members of a consumer group are all woken to get their error if the group is gone.
+    """
+    has_group = kind in (GROUP, CLAIM)
+    if wire[0] == ERROR:
+        if not wire.startswith((WRONG_TYPE, b"-ERR no such key")):
+            return -1
+        return UNLIMITED if has_group else 0
+    if kind == STREAM:
+        return parse_id(read_last_id(wire), 0) or 0
+    if not has_group:
+        return read_number(wire)
+    for item in read_items(wire):
+        fields = read_pairs(item)
+        if read_text(fields[b"name"]) == group:
+            # The lag is unknown after deletions, and does not count what can be claimed.
+            lag = fields[b"lag"]
+            return 1 if lag in NULLS else max(read_number(lag), int(kind == CLAIM))
+    return UNLIMITED

@@ -1,0 +1,152 @@
+"""WAIT and WAITAOF, which concern the replicas of all masters."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from sentrio.cluster.router.client import Client
+from sentrio.cluster.router.encoded import read_items, read_number
+from sentrio.cluster.router.planning.merging import merge_logical_and
+from sentrio.cluster.router.sessions.blocking.arguments import GRACE_MS
+from sentrio.cluster.router.sessions.blocking.private_pools import PrivatePools
+from sentrio.cluster.router.upstream.errors import SKIPPED
+from sentrio.cluster.router.upstream.request import Callback, Request
+from sentrio.node.protocol import refusals
+from sentrio.node.protocol.replies import ERROR
+from sentrio.node.protocol.resp import (
+    Encoded,
+    encode,
+    encode_error,
+)
+
+if TYPE_CHECKING:
+    from sentrio.node.engine.blocking import Wait
+
+REPLICA_POLL_INTERVAL_SECONDS: Final = 0.01
+LOSS_POLL_INTERVAL_SECONDS: Final = 0.1  # how often a WAIT checks whether a master was lost
+# WAIT fails if a master that acknowledged a write of the client within this time is lost.
+RECENT_WRITE_NS: Final = 60_000_000_000
+LOST_MASTER: Final = encode_error(refusals.WAIT_LOST_MASTER)
+IS_REPLICA: Final = b"cannot be used with replica instances"  # in the errors of WAIT and WAITAOF
+
+
+class ReplicaPoll:
+    """Polls the masters until enough replicas have acknowledged all writes.
+
+    A node waits for all its writes so far, so any private connection can ask it.
+    """
+
+    def __init__(self, pools: PrivatePools, client: Client, wait: Wait) -> None:
+        dispatcher = self._dispatcher = client.dispatcher
+        self._pools = pools
+        self._client = client
+        self._wait = wait
+        self._pool = pools.borrow(client)
+        self._slots = [slot for slot, _ in dispatcher.masters()]
+        self._scope = trio.CancelScope()
+        since_ns = dispatcher.engine.ended_ns - RECENT_WRITE_NS
+        self._wrote = {target: ns for target, ns in client.wrote.items() if ns > since_ns}
+
+    async def run(self) -> None:
+        """Poll until the client has its reply, or does not wait any more."""
+        with self._scope:
+            await self._execute()
+
+    def cancel(self, wait: Wait) -> None:
+        """Stop, because the client does not wait any more."""
+        self._scope.cancel()
+        self._abandon_questions()
+
+    def _finish(self, reply: bytes) -> None:
+        self._abandon_questions()
+        session = self._client.session
+        if session.blocked is self._wait:
+            self._wait.on_end = None
+            session.engine.blocking.end(self._wait, Encoded(reply))
+
+    async def _await(self, request: Request) -> bytes:
+        await trio.lowlevel.checkpoint_if_cancelled()
+        answered = trio.Event()
+        replies: list[bytes] = []
+
+        def take(wire: bytes) -> None:
+            replies.append(wire)
+            answered.set()
+
+        request.receiver = Callback(take)
+        self._dispatcher.send(self._pool, request)
+        self._dispatcher.flush()
+        await answered.wait()
+        return replies[0]
+
+    def _abandon_questions(self) -> None:
+        """End unanswered WAITs, so that the client's next blocking command need not follow them."""
+        pool = self._client.blocking_pool
+        if pool is not None and pool.is_busy:
+            self._pools.release(self._client)
+
+    def _is_lost(self) -> bool:
+        """Return whether a master that has acknowledged writes may have been replaced since."""
+        return any(target.broken_ns >= ns for target, ns in self._wrote.items())
+
+    async def _ask_all(self, seconds: float, replies: list[bytes], done: trio.CancelScope) -> None:
+        async with trio.open_nursery() as nursery:
+            for slot in self._slots:
+                nursery.start_soon(self._ask, slot, seconds, replies)
+        done.cancel()
+
+    async def _collect(self, seconds: float) -> list[bytes]:
+        """Return the masters' replies. Stop early once the missing ones no longer matter."""
+        replies: list[bytes] = []
+        with trio.move_on_after(max(seconds, 0) + GRACE_MS / 1000) as scope:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._ask_all, seconds, replies, scope)
+                while not scope.cancel_called:
+                    await trio.sleep(LOSS_POLL_INTERVAL_SECONDS)
+                    if self._is_lost() or any(reply[0] == ERROR for reply in replies):
+                        scope.cancel()
+        return replies
+
+    async def _ask(self, slot: int, seconds: float, replies: list[bytes]) -> None:
+        """Append a master's encoded reply, unless that master has failed."""
+        words = [*self._wait.argv[:-1], b"%d" % max(1, seconds * 1000)]
+        request = self._dispatcher.make(words, slot, True)
+        request.is_optional = True
+        wire = await self._await(request)
+        if IS_REPLICA in wire:
+            self._dispatcher.refresh_soon()  # the next round asks its successor
+        elif wire != SKIPPED:
+            replies.append(wire)
+
+    async def _execute(self) -> None:
+        """Poll until every master reports enough replicas, or the timeout expires."""
+        argv = self._wait.argv
+        deadline = trio.current_time() + min(int(argv[-1]) / 1000 or 1e9, 1e9)
+        counts = [0] * (len(argv) - 2)
+        while True:
+            replies = await self._collect(deadline - trio.current_time())
+            if len(replies) < len(self._slots):
+                # A master that does not answer counts as having no up-to-date replicas.
+                replies.append(encode(self._wait.timeout_reply, 2))
+            errors = [reply for reply in replies if reply[0] == ERROR]
+            if errors:
+                self._finish(errors[0])
+                return
+            least = merge_logical_and(replies)
+            found = map(read_number, [least] if len(argv) == 3 else read_items(least))
+            # A later round also waits for later writes, so it may count fewer replicas.
+            counts = [max(pair) for pair in zip(counts, found, strict=True)]
+            enough = all(count >= int(word) for count, word in zip(counts, argv[1:-1], strict=True))
+            reply = encode(counts[0] if len(argv) == 3 else counts, 2)
+            # A new connection or a new master knows nothing of these writes, and would confirm.
+            is_lost = self._is_lost()
+            if is_lost and any(map(int, argv[1:-1])):
+                reply = LOST_MASTER
+            if is_lost or enough:
+                self._client.wrote.clear()
+            if is_lost or enough or trio.current_time() > deadline:
+                self._finish(reply)
+                return
+            await trio.sleep(REPLICA_POLL_INTERVAL_SECONDS)

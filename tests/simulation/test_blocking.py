@@ -1,0 +1,293 @@
+"""Clients that block behind a router: one element wakes one of them, and waiting costs nothing.
+
+All scenarios run whole servers in virtual time. The tags {b} and {c} belong to the first shard, and
+{a} to the second.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import ExitStack
+from typing import Final
+
+import pytest
+import trio
+
+from sentrio.node.client.codec import Reply
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply
+from sentrio.node.client.info import parse_info
+from tests.simulation.test_exactly_once import Scene, count_calls, play
+from tests.suites import long
+from tests.workload.platform import Process
+
+POP: Final = "BRPOP {a}urgent {b}jobs {a}low 0"
+PUSH: Final = "LPUSH {b}jobs job"
+READ_GROUP: Final = "XREADGROUP GROUP g me COUNT 1 BLOCK 0 STREAMS {a}urgent {b}jobs > >"
+SETTLE_SECONDS: Final = 0.2  # for all messages to arrive, and less than the age of a reading
+
+
+async def read_counter(client: AsyncConnection, name: str = "router_distributed_requests") -> int:
+    return int(parse_info(await client.call("INFO", "router"))[name])
+
+
+class Workers:
+    """Clients that each send one request. ``replies`` are by the order of their arrival."""
+
+    def __init__(self, scene: Scene, nursery: trio.Nursery, stack: ExitStack) -> None:
+        self.replies: dict[int, Reply] = {}
+        self._count = 0
+        self._scene = scene
+        self._nursery = nursery
+        self._stack = stack
+
+    async def add(self, request: str, count: int = 1, router: Process | None = None) -> None:
+        """Let clients send a request in turn. Semicolons separate it from earlier ones."""
+        for _ in range(count):
+            client = self._stack.enter_context(self._scene.connect(router))
+            *setup, last = (each.split() for each in request.split(";"))
+            await client.pipeline([*setup, ["PING"]])
+            self._nursery.start_soon(self._call, self._count, client, last)
+            self._count += 1
+            await trio.sleep(0.05)
+        await trio.sleep(SETTLE_SECONDS)
+
+    async def _call(self, number: int, client: AsyncConnection, words: list[str]) -> None:
+        (self.replies[number],) = await client.pipeline([words])
+
+
+def play_with_workers(
+    scenario: Callable[[Scene, AsyncConnection, Workers], Awaitable[None]], *lines: str
+) -> None:
+    async def run(scene: Scene, client: AsyncConnection) -> None:
+        with ExitStack() as stack:
+            async with trio.open_nursery() as nursery:
+                await scenario(scene, client, Workers(scene, nursery, stack))
+                nursery.cancel_scope.cancel()
+
+    play(run, *lines)
+
+
+async def send(client: AsyncConnection, *requests: str) -> None:
+    for request in requests:
+        await client.call(*request.split())
+    await trio.sleep(SETTLE_SECONDS)
+
+
+async def create_groups(client: AsyncConnection) -> None:
+    await send(client, *(f"XGROUP CREATE {key} g $ MKSTREAM" for key in ("{a}urgent", "{b}jobs")))
+
+
+@pytest.mark.parametrize(
+    ("request_", "write"),
+    [
+        (POP, PUSH),
+        long("BZMPOP 0 2 {a}urgent {b}jobs MIN", "ZADD {b}jobs 1 job"),
+        long("BLMOVE {b}jobs {a}working LEFT RIGHT 0", PUSH),
+        (READ_GROUP, "XADD {b}jobs * field value"),
+    ],
+)
+def test_each_element_wakes_only_the_client_that_has_waited_longest(
+    request_: str, write: str
+) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        if request_ == READ_GROUP:
+            await create_groups(client)
+        await workers.add(request_, 6)
+        before = await read_counter(client)
+        for count in (1, 2, 3):
+            await send(client, write)
+            assert list(workers.replies) == list(range(count))
+        assert await read_counter(client) - before == 3
+
+    play_with_workers(scenario)
+
+
+def test_several_elements_go_to_the_first_clients_in_one_transaction() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await workers.add(POP, 5)
+        tests = count_calls(scene.cluster.second[0], b"exists")
+        await send(client, "LPUSH {b}jobs 0 1 2")
+        assert workers.replies == {number: [b"{b}jobs", b"%d" % number] for number in range(3)}
+        assert count_calls(scene.cluster.second[0], b"exists") - tests == 1
+
+    play_with_workers(scenario)
+
+
+def test_a_pop_sees_an_earlier_key_that_its_transaction_has_created() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        pop = ("BLPOP", "{a}urgent", "{b}jobs", 0)
+        await client.call("RPUSH", "{b}jobs", 1, 2, 3)
+        push = ("RPUSH", "{a}urgent", "now")
+        *_, replies = await client.pipeline([("MULTI",), pop, pop, push, pop, pop, ("EXEC",)])
+        assert [reply[1] for reply in replies if reply != 1] == [b"1", b"2", b"now", b"3"]
+
+    play(scenario)
+
+
+def test_idle_workers_with_a_timeout_cost_the_nodes_no_request_each() -> None:
+    async def work(client: AsyncConnection) -> None:
+        for _ in range(3):
+            assert await client.call("BRPOP", "{a}urgent", "{b}jobs", 1) is None
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        with ExitStack() as stack:
+            async with trio.open_nursery() as nursery:
+                for _ in range(20):
+                    nursery.start_soon(work, stack.enter_context(scene.connect()))
+                    await trio.sleep(0.05)
+        masters = (scene.master, scene.cluster.second[0])
+        calls = [count_calls(node, name) for node in masters for name in (b"llen", b"brpop")]
+        assert sum(calls) <= 20  # for 60 commands
+        assert await read_counter(client) == 0
+        await trio.sleep(SETTLE_SECONDS)
+        assert await read_counter(client, "router_awaited_keys") == 0
+
+    play(scenario)
+
+
+def test_a_short_timeout_does_not_miss_an_element_behind_other_clients() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await workers.add("BLPOP {a}urgent {b}jobs 0")
+        _, reply = await client.pipeline(
+            [("RPUSH", "{b}jobs", 1, 2), ("BLPOP", "{a}urgent", "{b}jobs", "0.001")]
+        )
+        assert reply == [b"{b}jobs", b"2"]
+
+    play_with_workers(scenario)
+
+
+@pytest.mark.long
+def test_clients_that_leave_or_need_more_do_not_hold_up_the_queue() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await workers.add("BLMOVEM {b}jobs {a}working LEFT RIGHT 0 EXACTLY 2 BULK")
+        await workers.add("BRPOP {a}urgent {b}jobs 0.3")
+        await workers.add(POP)
+        await send(client, PUSH)
+        assert workers.replies == {1: None, 2: [b"{b}jobs", b"job"]}
+        await send(client, "RPUSH {b}jobs 1 2")
+        assert workers.replies[0] == [b"1", b"2"]
+
+    play_with_workers(scenario)
+
+
+@pytest.mark.long
+def test_only_a_new_client_gets_the_error_for_a_key_of_another_type() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await workers.add(POP)
+        await send(client, "SET {a}low text")
+        with pytest.raises(ErrorReply, match="WRONGTYPE"):
+            await client.call(*POP.split())
+        await send(client, PUSH)
+        assert workers.replies == {0: [b"{b}jobs", b"job"]}
+
+    play_with_workers(scenario)
+
+
+@pytest.mark.long
+def test_an_entry_wakes_the_readers_that_it_is_new_to() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await send(client, "XADD {b}jobs 1-1 field old")
+        for last_id in ("$", "5", "1-1"):
+            await workers.add(f"XREAD BLOCK 0 STREAMS {{a}}urgent {{b}}jobs $ {last_id}")
+        await send(client, "XADD {b}jobs 2-1 field new")
+        entries = [[b"{b}jobs", [[b"2-1", [b"field", b"new"]]]]]
+        assert workers.replies == {0: entries, 2: entries}
+
+    play_with_workers(scenario)
+
+
+@pytest.mark.long
+def test_all_consumers_get_an_error_when_their_group_is_destroyed() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await create_groups(client)
+        await workers.add(READ_GROUP, 2)
+        await send(client, "XGROUP DESTROY {b}jobs g")
+        await scene.cluster.wait_until(lambda: len(workers.replies) == 2)
+        assert [reply.code for reply in workers.replies.values()] == ["NOGROUP"] * 2
+
+    play_with_workers(scenario)
+
+
+@pytest.mark.long
+def test_a_consumer_claims_an_entry_that_becomes_idle() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await create_groups(client)
+        await send(client, "XADD {b}jobs 1-1 field value", READ_GROUP)
+        await workers.add(READ_GROUP.replace("me", "other CLAIM 2000"))
+        assert not workers.replies
+        await scene.cluster.wait_until(lambda: bool(workers.replies))
+        assert await read_counter(client) < 12  # about one attempt per second and stream
+        assert workers.replies[0][0][1][0][0] == b"1-1"
+
+    play_with_workers(scenario)
+
+
+def test_users_and_databases_share_no_rights_and_no_elements() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await send(client, "ACL SETUSER worker on nopass ~* +brpop +ping")
+        await workers.add(f"SELECT 1; {POP}")
+        await workers.add(f"AUTH worker any; {POP}", 2)
+        await workers.add(POP)
+        await send(client, PUSH)
+        assert workers.replies == {1: [b"{b}jobs", b"job"]}
+        await send(client, "ACL SETUSER worker -brpop", PUSH)
+        assert workers.replies[2].code == "NOPERM"
+        assert workers.replies[3] == [b"{b}jobs", b"job"]
+        await send(client, "SELECT 1", PUSH)
+        assert workers.replies[0] == [b"{b}jobs", b"job"]
+
+    play_with_workers(scenario, "cluster-databases 2")
+
+
+def test_each_element_serves_one_client_of_two_routers() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        other = scene.cluster.start_router("other")
+        await scene.cluster.order(other, "PING")
+        await workers.add(POP, 2)
+        await workers.add(POP, 2, other)
+        for count in range(1, 5):
+            await send(client, f"LPUSH {{b}}jobs {count}")
+            assert len(workers.replies) == count
+        assert [reply[1] for reply in workers.replies.values()] == [b"1", b"2", b"3", b"4"]
+        order = list(workers.replies)
+        assert order.index(0) < order.index(1)
+        assert order.index(2) < order.index(3)
+
+    play_with_workers(scenario)
+
+
+def test_clients_keep_their_places_through_a_failover() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await workers.add(POP, 3)
+        scene.kill()
+        await send(client, PUSH)
+        assert workers.replies == {0: [b"{b}jobs", b"job"]}
+
+    play_with_workers(scenario)
+
+
+@pytest.mark.parametrize("key_by_key", [False, long(True)])
+def test_clients_follow_a_slot_that_moves_unnoticed(key_by_key: bool) -> None:
+    """The second client is blocked at the first shard, until its keys are on two shards."""
+
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await workers.add(POP)
+        await workers.add("BRPOP {c}urgent {b}jobs 0")
+        cluster = scene.cluster
+        await cluster.move(cluster.second, key_by_key=key_by_key)
+        await cluster.call(cluster.second[0], "LPUSH", "{b}jobs", "job", "job")
+        await cluster.wait_until(lambda: len(workers.replies) == 2)
+        assert workers.replies == {number: [b"{b}jobs", b"job"] for number in (0, 1)}
+
+    play_with_workers(scenario)
+
+
+def test_a_pop_that_finds_an_element_at_its_first_node_needs_no_transaction() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.call("RPUSH", "{c}jobs", "first", "second")
+        for request in ("BLPOP {b}urgent {c}jobs {a}low 0", "BLPOP {b}urgent {c}jobs 0"):
+            assert (await client.call(*request.split()))[0] == b"{c}jobs"
+        assert await read_counter(client) == 0
+
+    play(scenario)
