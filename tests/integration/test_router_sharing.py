@@ -312,9 +312,9 @@ def test_a_push_is_no_reply(router: int) -> None:
 
 
 def test_a_request_that_breaks_connections_is_given_up() -> None:
-    """A node closes a connection on which an argument exceeds its limit."""
+    """A node closes a connection on which a request exceeds its limit."""
     with (
-        make_cluster([OURS], directives=("--proto-max-bulk-len", "1mb")) as cluster,
+        make_cluster([OURS], directives=("--client-query-buffer-limit", "1mb")) as cluster,
         Client(cluster.form(1).router) as client,
     ):
         assert b"see its log" in text_of(client("GET", b"x" * 20_000_000))
