@@ -39,9 +39,6 @@ class HeldMessages(Component):
 
     def publish(self, channel: bytes, text: bytes, is_sharded: bool) -> None:
         """Send a message to the other nodes, once all changes so far are committed."""
-        cluster = self._cluster
-        if not is_sharded and cluster.machine.forwarder.is_unwanted(channel, cluster.now()):
-            return
         size = len(channel) + len(text) + MESSAGE_OVERHEAD_BYTES
         # A script goes on after its master has been replaced, and still marks its replies.
         if not self.engine.marks_replies and not self._size:

@@ -47,9 +47,15 @@ class NodeView:
     def find_address(self, session: Session, host: str, port: int) -> tuple[str, int]:
         return find_internal_address(self._state, session, host, port)
 
-    def publish(self, argv: list[bytes]) -> None:
-        if len(self._state.nodes) > 1:
-            self._messages.publish(argv[1], argv[2], argv[0].lower() == b"spublish")
+    def publish(self, argv: list[bytes]) -> bool:
+        if len(self._state.nodes) == 1:
+            return False
+        is_sharded = argv[0].lower() == b"spublish"
+        cluster = self._cluster
+        if not is_sharded and cluster.machine.forwarder.is_unwanted(argv[1], cluster.now()):
+            return False
+        self._messages.publish(argv[1], argv[2], is_sharded)
+        return True
 
     def count_receivers(self, publisher: Session, channel: bytes) -> int:
         if len(self._state.nodes) == 1 or not serves_router(publisher):

@@ -37,8 +37,8 @@ class ClusterView(Protocol):
     def find_address(self, session: Session, host: str, port: int) -> tuple[str, int]:
         """Translate a node's address as the client knows it to the one that this node uses."""
 
-    def publish(self, argv: list[bytes]) -> None:
-        """Pass a PUBLISH or SPUBLISH on to the other nodes."""
+    def publish(self, argv: list[bytes]) -> bool:
+        """Pass a PUBLISH or SPUBLISH on to the other nodes. Return False if none can need it."""
 
     def count_receivers(self, publisher: Session, channel: bytes) -> int:
         """Return how many receivers at other nodes count in the reply to a client's PUBLISH.

@@ -248,12 +248,15 @@ class Recorder:
             stream.add_early(encode(reply, protocol) if is_kept else NOT_KEPT)
             self._note_writer(stream)
 
-    def note_effect(self, session: Session) -> None:
-        """Have the running request recorded, because it has an effect that is not in the log."""
+    def note_message(self, session: Session, has_receivers: bool) -> None:
+        """Have the running request recorded, because it has published, which is not in the log.
+
+        A message without receivers is like a write that has changed nothing.
+        """
         client = session.caller or session
         if client.stream is not None and client.stream.name:
             client.marks.next |= ACCESS_WRITE
-            self._is_due = True
+            self._is_due = self._is_due or has_receivers
 
     def _note_writer(self, stream: RecordedStream) -> None:
         if not self._writers or self._writers[-1] is not stream:

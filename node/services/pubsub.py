@@ -228,13 +228,13 @@ class PubSub(Component):
                 count += len(pattern.subscribers)
         return count
 
-    def _propagate(self, ctx: Session, argv: list[bytes]) -> None:
-        """Pass a PUBLISH or SPUBLISH on to the replicas, or to the other nodes of a cluster."""
+    def _propagate(self, ctx: Session, argv: list[bytes], count: int) -> None:
+        """Pass a message on to the replicas or the other nodes. ``count`` clients here have it."""
         if self.engine.cluster is None:
             self.engine.propagation.log_message(argv)
         else:
-            self.engine.recorder.note_effect(ctx)
-            self.engine.cluster.publish(argv)
+            is_sent = self.engine.cluster.publish(argv)
+            self.engine.recorder.note_message(ctx, is_sent or count > 0)
 
     # Subscriptions.
 
@@ -457,8 +457,8 @@ class PubSub(Component):
         if self.engine.keyspace.undo_log is not None:
             count = self._hold_back(ctx, argv)
         else:
-            self._propagate(ctx, argv)
             count = self.publish(argv[1], argv[2])
+            self._propagate(ctx, argv, count)
         cluster = self.engine.cluster
         return count if cluster is None else count + cluster.count_receivers(ctx, argv[1])
 
@@ -478,8 +478,9 @@ class PubSub(Component):
         """Return how many clients of this server the message was sent to."""
         if self.engine.keyspace.undo_log is not None:
             return self._hold_back(ctx, argv)
-        self._propagate(ctx, argv)
-        return self.publish_shard(argv[1], argv[2])
+        count = self.publish_shard(argv[1], argv[2])
+        self._propagate(ctx, argv, count)
+        return count
 
     @GROUP.command(
         "pubsub|channels",

@@ -17,6 +17,7 @@ from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.login import Credentials
 from sentrio.node.engine.proxies import HELLO_CHANNEL
+from tests.simulation.everything import Node
 from tests.simulation.two_shards import BUSY_KEY, TwoShards, get_machine, run_scenario
 from tests.workload.platform import Process
 
@@ -231,5 +232,21 @@ def test_publish_through_a_router_counts_the_subscribers_of_all_nodes(play: Play
                 *_, channel, text = await subscriber.read()
                 texts += [text] * (channel != HELLO_CHANNEL)
             assert texts == [b"plain", b"{a}", b"{a}", b"{b}", b"{b}"]
+
+    play(scenario)
+
+
+def test_only_a_message_with_receivers_needs_a_completion_record(play: Play) -> None:
+    async def scenario(scene: Scene) -> None:
+        router = await scene.start_router("router")
+        await scene.subscribe(router, "SUBSCRIBE", "news")
+        publisher = scene.connect(router)
+        assert isinstance(scene.master, Node)
+        history = scene.master.replication.history
+        for channel, count in (("sports", 0), ("news", 1)):
+            await scene.take_leases(publisher, scene.master)
+            before = history.offset
+            assert await publisher.call("PUBLISH", channel, "hello") == count
+            assert (history.offset > before) == (count > 0)
 
     play(scenario)

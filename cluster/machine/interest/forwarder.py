@@ -159,6 +159,8 @@ class Forwarder:
     def _find(self, channel: bytes) -> dict[_Subscriber, int]:
         """Return the nodes that want a channel's messages, with their numbers of subscribers."""
         found: dict[_Subscriber, int] = {}
+        if not self._counts:
+            return found
         patterns = [topic for topic, matches in self._patterns.items() if matches(channel)]
         for topic in ((CHANNEL, channel), EVERYTHING, *patterns):
             if topic in self._counts:
