@@ -374,6 +374,10 @@ class Coordinator(Execution):
         return self._make_message(shard, PREPARE, [decider.slot])
 
     def _decide(self, decider: _Shard, prepared: list[_Shard]) -> Rounds:
+        assert self._is_time_fixed
+        assert not (prepared and decider.missing), "all locks are held before the commit point"
+        for shard in self.shards.values():
+            assert shard is decider or shard.is_prepared == shard.is_changed == shard.is_open
         slots = [shard.slot for shard in [decider, *prepared]] if prepared else []
         message = self._make_message(decider, COMMIT, slots)
         self._may_be_committed = True

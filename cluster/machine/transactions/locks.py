@@ -123,7 +123,9 @@ class SlotLocks:
         held = self.held.setdefault(txid, {})
         for slot, is_exclusive in locks.items():
             held[slot] = is_exclusive or held.get(slot, False)
-            self._holders.setdefault(slot, {})[txid] = held[slot]
+            holders = self._holders.setdefault(slot, {})
+            holders[txid] = held[slot]
+            assert len(holders) == 1 or not held[slot], "an exclusive lock has one holder"
 
     def _dequeue(self, txid: bytes) -> None:
         locks = self.waiting.pop(txid, None)

@@ -348,6 +348,9 @@ class Participant:
     # The ends of a part.
 
     def _prepare(self, part: TransactionPart, decider: int, now: int) -> None:
+        assert part.is_started
+        assert part.decider < 0
+        assert part.txid in self.locks.held
         self._driver.discard(part)
         part.decider = decider
         part.since = now
@@ -361,6 +364,10 @@ class Participant:
     def _commit(
         self, part: TransactionPart, slots: list[int], keeps_replies: bool, now: int
     ) -> list[bytes]:
+        assert part.is_started
+        assert part.txid not in self.locks.waiting
+        assert (part.decider >= 0) == (part.txid in self.prepared)
+        assert not (slots and part.decider >= 0), "a prepared part cannot decide"
         held = list(self.locks.held[part.txid]) if keeps_replies else []
 
         def make_entry(replies: list[bytes]) -> bytes:
@@ -379,6 +386,7 @@ class Participant:
         return self._driver.commit(part, make_entry)
 
     def _abort(self, part: TransactionPart) -> None:
+        assert (part.decider >= 0) == (part.txid in self.prepared)
         self._remove(part)
         if part.changes:
             self.aborted += 1
