@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from mypy_extensions import mypyc_attr
-
 from sentrio.node.keyspace.key_table import object_memory
 from sentrio.node.structures.collection import Collection, Value
 from sentrio.node.structures.journal import RECORD_BYTES, Journal
@@ -17,7 +15,6 @@ PAGE_BYTES: Final = 1024
 """The unit in which the old contents of a string are kept."""
 
 
-@mypyc_attr(acyclic=True)
 class KeptKey:
     """A key as it was before its first change.
 
@@ -85,7 +82,6 @@ class KeptKey:
             self.db.set_deadline(self.key, self.deadline)
 
 
-@mypyc_attr(acyclic=True)
 class KeptString:
     """The old length of a string that is changed in place, and its old pages by number."""
 

@@ -11,8 +11,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from mypy_extensions import mypyc_attr
-
 from sentrio.node.keyspace.kept_keys import KeptKeys
 from sentrio.node.structures.journal import RECORD_BYTES
 
@@ -40,7 +38,6 @@ class Replacement:
         raise NotImplementedError
 
 
-@mypyc_attr(acyclic=True)
 class HeldEvent:
     """The arguments of a postponed ``Keyspace.emit``."""
 

@@ -13,7 +13,7 @@ RECORD_BYTES: Final = 100
 """The approximate memory of one record in a journal, besides the strings that it holds."""
 
 
-@mypyc_attr(acyclic=True, allow_interpreted_subclasses=True)
+@mypyc_attr(allow_interpreted_subclasses=True)
 class Journal:
     """The old state of those parts of a collection that have changed since the journal began.
 

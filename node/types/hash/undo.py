@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, cast
 
-from mypy_extensions import mypyc_attr
-
 from sentrio.node.structures.collection import Collection
 from sentrio.node.structures.journal import RECORD_BYTES, Journal
 
@@ -13,7 +11,6 @@ if TYPE_CHECKING:
     from sentrio.node.types.hash.value import Hash
 
 
-@mypyc_attr(acyclic=True)
 class HashJournal(Journal):
     """The old values and deadlines of the fields that have changed."""
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, cast
 
-from mypy_extensions import mypyc_attr
-
 from sentrio.node.structures.collection import OBJECT_BYTES, Collection
 from sentrio.node.structures.journal import RECORD_BYTES, Journal
 
@@ -13,7 +11,6 @@ if TYPE_CHECKING:
     from sentrio.node.types.list.value import List
 
 
-@mypyc_attr(acyclic=True)
 class Splice:
     """One change: at ``index``, ``added`` elements have taken the place of ``removed``."""
 
@@ -25,7 +22,6 @@ class Splice:
         self.removed = removed
 
 
-@mypyc_attr(acyclic=True)
 class ListJournal(Journal):
     """The changes of a list, in order."""
 

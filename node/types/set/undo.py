@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, cast
 
-from mypy_extensions import mypyc_attr
-
 from sentrio.node.structures.collection import Collection
 from sentrio.node.structures.journal import RECORD_BYTES, Journal
 from sentrio.node.types.set.members import HASHTABLE
@@ -14,7 +12,6 @@ if TYPE_CHECKING:
     from sentrio.node.types.set.value import Set
 
 
-@mypyc_attr(acyclic=True)
 class SetJournal(Journal):
     """The members that were added or removed, each with whether it existed at first."""
 

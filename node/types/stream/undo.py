@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, cast
 
-from mypy_extensions import mypyc_attr
-
 from sentrio.node.structures.collection import Collection
 from sentrio.node.structures.journal import RECORD_BYTES, Journal
 from sentrio.node.types.stream.consumer_group import ConsumerGroup
@@ -17,7 +15,6 @@ if TYPE_CHECKING:
     from sentrio.node.types.stream.value import Stream
 
 
-@mypyc_attr(acyclic=True)
 class BlockSplice:
     """One change: at ``index``, ``added`` blocks have taken the place of ``removed``."""
 
@@ -29,7 +26,6 @@ class BlockSplice:
         self.removed = removed
 
 
-@mypyc_attr(acyclic=True)
 class StreamJournal(Journal):
     """A stream's old counters, and the old state of the blocks, groups and producers in use."""
 

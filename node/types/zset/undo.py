@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, cast
 
-from mypy_extensions import mypyc_attr
-
 from sentrio.node.structures.collection import Collection
 from sentrio.node.structures.journal import RECORD_BYTES, Journal
 
@@ -13,7 +11,6 @@ if TYPE_CHECKING:
     from sentrio.node.types.zset.value import SortedSet
 
 
-@mypyc_attr(acyclic=True)
 class SortedSetJournal(Journal):
     """The old scores of the members that have changed."""
 
