@@ -16,7 +16,7 @@ from tests.background import Background
 
 CLIENTS: Final = 4
 KEYS: Final = 60
-UNCERTAIN: Final = "Connection to the node was lost"
+UNCERTAIN: Final = "UNCONFIRMED"
 
 # Sends requests together, and returns each reply or error as text.
 Execute = Callable[[Sequence[Sequence[str]]], Sequence[str]]

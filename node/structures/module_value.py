@@ -33,7 +33,6 @@ class ModuleValue(Collection):
         return ModuleJournal(self)
 
 
-@mypyc_attr(acyclic=True)
 class ModuleJournal(Journal):
     """The old content of a module's value.
 

@@ -355,7 +355,7 @@ def test_a_node_resumes_a_proxy_that_has_almost_caught_up() -> None:
 
 def test_replies_on_their_way_count_towards_the_limit(cluster: Cluster) -> None:
     """They wait in the router behind a write that a paused node does not answer."""
-    limit = ("--client-output-buffer-limit", "normal 1mb 0 0")
+    limit = ("--client-output-buffer-limit", "normal 1mb 0 0", "--router-order", "key")
     with RouterProcess(cluster.nodes, *limit) as router, Client(router) as client:
         assert client("SET", "b", b"x" * 100_000) == OK
         call(cluster[1], "CLIENT", "PAUSE", 600_000, "WRITE")
