@@ -79,6 +79,9 @@ def test_a_write_respects_scripts_pauses_and_the_role(node: ServerProcess) -> No
         assert len({node.call("GET", "count") for _ in range(10)}) == 1
         node.call("REPLICAOF", "NO", "ONE")
     wait_for_blocked(node, 0)
+    # If the write had no turn while the node was a replica, it would go on into the next test.
+    node.kill()
+    node.start()
 
 
 def test_slow_shard_functions_take_turns_in_children(node: ServerProcess) -> None:

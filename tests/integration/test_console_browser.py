@@ -35,13 +35,17 @@ PHONE: Final = {"width": 360, "height": 740}
 
 
 class Deployment:
-    """A running `sentrio up`, and a client of its router."""
+    """A running `sentrio up`, and a client. Nodes of Redis have no router."""
 
     def __init__(self, document: dict[str, Any], is_sentrio: bool) -> None:
         self.url: str = document["console"]
         self.node: str = document["nodes"][0]["address"]
         self.is_sentrio = is_sentrio
-        self.client = redis.from_url(document["router"]["url"], protocol=2)
+        self.client: Any = (
+            redis.from_url(document["router"]["url"], protocol=2)
+            if is_sentrio
+            else redis.RedisCluster.from_url(f"redis://{self.node}", protocol=2)
+        )
 
 
 @pytest.fixture(scope="module")

@@ -9,7 +9,7 @@ import pytest
 
 from sentrio.cluster.machine.state import FAIL, MASTER, MIGRATE_TO, PFAIL, ClusterNode
 from sentrio.cluster.mode.component import ClusterMode
-from sentrio.cluster.mode.routing import EACH, FIRST, NO_KEYS, PAIRS, SPECIFIED, find_kind
+from sentrio.cluster.mode.routing import EACH, FIRST, NO_KEYS, PAIRS, PATTERNS, SPECIFIED, find_kind
 from sentrio.node.engine.component import find_component
 from sentrio.node.protocol.client_addresses import parse_addresses
 from sentrio.node.protocol.slots import key_slot
@@ -304,7 +304,7 @@ def test_failing_owners_and_health(node: LocalNode) -> None:
         ("mget", EACH),
         ("mset", PAIRS),
         ("blpop", SPECIFIED),
-        ("sort", SPECIFIED),
+        ("sort", PATTERNS),
         ("ping", NO_KEYS),
     ],
 )
