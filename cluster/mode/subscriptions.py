@@ -48,6 +48,10 @@ class AnnouncedSubscriptions(Component):
 
     def _hold_replies(self, session: Session) -> None:
         """Hold the client's output. Unlike blocking the client, that works inside MULTI, too."""
+        if serves_router(session):
+            # A router takes a client's subscriptions one at a time. Celery subscribes to the result
+            # of each task and does not wait, so a backlog of subscriptions would lose results.
+            self._announcer.expect_more(self._now())
         if not self._announcer.announce(self._now()):
             if session.promises is None:
                 session.promises = Promises(session)

@@ -221,6 +221,7 @@ def test_publish_through_a_router_counts_the_subscribers_of_all_nodes(play: Play
         ]
         publisher = scene.connect(one)
         assert await publisher.call("PUBLISH", "news", "plain") == len(subscribers)
+        await trio.sleep(2 * announcer.BATCH_INTERVAL_MS / 1000)  # the other master's count lags
         for key in ("{a}", "{b}"):  # of the two shards
             script = "return redis.call('PUBLISH', 'news', KEYS[1])"
             assert await publisher.call("EVAL", script, 1, key) == len(subscribers)
@@ -232,6 +233,25 @@ def test_publish_through_a_router_counts_the_subscribers_of_all_nodes(play: Play
                 *_, channel, text = await subscriber.read()
                 texts += [text] * (channel != HELLO_CHANNEL)
             assert texts == [b"plain", b"{a}", b"{a}", b"{b}", b"{b}"]
+
+    play(scenario)
+
+
+def test_a_router_s_subscriptions_wait_for_no_other_node(play: Play) -> None:
+    async def scenario(scene: Scene) -> None:
+        router = await scene.start_router("router")
+        subscriber = await scene.subscribe(router, "SUBSCRIBE", "first")
+        publisher = scene.connect(router)
+        await trio.sleep(3 * announcer.WINDOW_MS / 1000)
+        await subscriber.call("UNSUBSCRIBE")
+        scene.cluster.platform.cut([scene.master.host], [scene.other_master.host])
+        began = trio.current_time()
+        await subscriber.call("SUBSCRIBE", "second")
+        assert trio.current_time() - began < LEASE_SECONDS / 2
+        scene.cluster.platform.heal()
+        for key in ("{a}", "{b}"):  # of the two shards
+            await publisher.call("EVAL", "redis.call('PUBLISH', 'second', KEYS[1])", 1, key)
+            assert await subscriber.read() == [b"message", b"second", key.encode()]
 
     play(scenario)
 

@@ -33,6 +33,8 @@ BATCH_INTERVAL_MS: Final = 100
 WINDOW_MS: Final = 1_000
 MAX_UPDATES_PER_WINDOW: Final = 400
 MAX_QUIET_CHANGES: Final = 10
+# For how long :meth:`Announcer.expect_more` makes this node ask for all messages.
+BURST_TIMEOUT_MS: Final = 60_000
 
 
 class _Publisher:
@@ -70,6 +72,7 @@ class Announcer:
         self._window_end = 0
         self._window_updates = 0
         self._window_changes = 0
+        self._burst_end = 0
 
     @property
     def wants_everything(self) -> bool:
@@ -123,11 +126,16 @@ class Announcer:
         else:
             self._omitted.add(topic)
 
+    def expect_more(self, now: int) -> None:
+        """Ask for all messages from the next :meth:`announce` on, so that later ones never wait."""
+        self._burst_end = now + BURST_TIMEOUT_MS
+
     def announce(self, now: int) -> bool:
         """Send the subscriptions that have just begun. Return whether they may be confirmed now."""
         self._roll_window(now)
         if not self.wants_everything:
-            if self._omitted or self._window_updates >= MAX_UPDATES_PER_WINDOW:
+            is_busy = self._window_updates >= MAX_UPDATES_PER_WINDOW or now < self._burst_end
+            if self._omitted or is_busy:
                 self._set(EVERYTHING, 0)
             self._version += 1
             for publisher in list(self._publishers.values()):
@@ -168,7 +176,7 @@ class Announcer:
     def _roll_window(self, now: int) -> None:
         if now < self._window_end:
             return
-        is_quiet = self._window_changes <= MAX_QUIET_CHANGES
+        is_quiet = self._window_changes <= MAX_QUIET_CHANGES and now >= self._burst_end
         if self.wants_everything and is_quiet and not self._omitted:
             self._set(EVERYTHING, REMOVED)
         self._window_end = now + WINDOW_MS

@@ -23,7 +23,6 @@ from sentrio.cluster.router.upstream.identity import Identity
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.pool import Pool
 from sentrio.cluster.router.upstream.request import Request, RequestCallback, RequestGroup
-from sentrio.node.engine.session import GATE_SUBSCRIBED
 from sentrio.node.protocol.channels import (
     EVENT_CHANNELS,
     EVENT_PATTERNS,
@@ -203,9 +202,7 @@ class Subscriptions:
             replies.append(confirm(session, word, name, _count(session, word)))
         if not replies:
             replies.append(confirm(session, word, None, _count(session, word)))
-        if client.pubsub_pool is not None and not session.gate & GATE_SUBSCRIBED:
-            self._dispatcher.close_pool(client.pubsub_pool)
-            client.pubsub_pool = None
+        # The connections stay open for the next subscription, which then needs no handshake.
         return answer(session, replies)
 
     def _unsubscribe_upstream(self, client: Client, word: bytes, name: bytes) -> None:
