@@ -324,8 +324,7 @@ class PipelinedConnection:
         except Exception:  # a bug must not end the server
             self.transport.report_bug()
             self.fail()
-        if self.transport.to_flush:
-            self.transport.flush()
+        self.transport.flush()
 
     def _transmit(self, wire: Wire) -> None:
         unsent = self._unsent
