@@ -341,6 +341,21 @@ def test_a_pipeline_over_two_shards_takes_few_transactions() -> None:
     play(scenario)
 
 
+def test_a_pipeline_of_several_batches_does_not_pause_between_them() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        step = "redis.call('SET', KEYS[2] .. redis.call('INCR', KEYS[1]), 'job')"
+        script = f"{step} {step}"  # each run has to wait for the one before it
+        requests = [("EVAL", script, 2, "{a}", "{b}")] * 30
+        began = trio.current_time()
+        for request in requests:
+            await client.call(*request)
+        one_by_one = trio.current_time() - began
+        await client.pipeline(requests)
+        assert trio.current_time() - began - one_by_one < 1.2 * one_by_one
+
+    play(scenario)
+
+
 @pytest.mark.parametrize("loss", [Scene.lose_replies, Scene.lose_writes])
 def test_a_pipeline_keeps_its_order_across_a_failover(loss: Callable[[Scene], None]) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
