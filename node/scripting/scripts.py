@@ -385,7 +385,7 @@ class Scripts(Component):
     )
     def show(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the text of a script, as Valkey does."""
-        return self.find_source(argv[2], True)
+        return self.find_source(argv[2], True)[1]
 
     @GROUP.command(
         "script|debug",
