@@ -523,6 +523,10 @@ class Dispatcher(PoolDriver):
         port = int(found[4])
         if not port or (request.name in CUSTOM_ERROR_COMMANDS and (host, port) not in self.targets):
             self.delay(pool, request, UNBOUND, not port)
+        elif request.group is not None and int(found[2]) != request.slot:
+            # Another key of the transaction has left the node, so no single node can execute it.
+            self.refresh_soon()
+            self._repeat(upstream, request, NEEDS_TRANSACTION)
         elif found[1] == b"MOVED":
             if self.owners[request.slot] is upstream.target:
                 self.move(request.slot, self.find_target(host, port))
