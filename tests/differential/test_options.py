@@ -282,7 +282,7 @@ MODULE NOPE
 MODULE LIST more
 CONFIG SET slowlog-entry-max-argc 1
 CONFIG SET maxmemory-policy allkeys-lrm
-OBJECT IDLETIME h
+OBJECT IDLETIME missing
 OBJECT FREQ h
 CONFIG SET maxmemory-policy nothing
 """

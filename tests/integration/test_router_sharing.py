@@ -360,7 +360,7 @@ def test_replies_on_their_way_count_towards_the_limit(cluster: Cluster) -> None:
         assert client("SET", "b", b"x" * 100_000) == OK
         call(cluster[1], "CLIENT", "PAUSE", 600_000, "WRITE")
         try:
-            client.send_raw(encode(["DEL", "a"]) + encode(["GET", "b"]) * 20)
+            client.send_raw(encode(["PERSIST", "a"]) + encode(["GET", "b"]) * 20)
             assert client.read_rest() == b""
         finally:
             call(cluster[1], "CLIENT", "UNPAUSE")
