@@ -144,6 +144,7 @@ class Router(Component):
             ("router_distributed_requests", self.coordination.executed),
             ("router_transaction_batches", self.coordination.committed),
             ("router_transaction_retries", self.coordination.retries),
+            ("router_script_mispredictions", self.coordination.mispredictions),
             ("router_awaited_keys", len(self.blocking.table.queues)),
             ("router_recoveries", self.recoveries.count),
             ("router_slow_reads", len(self._claims.running)),

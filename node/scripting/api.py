@@ -119,7 +119,7 @@ class Api:
             return {b"err": b"ERR Invalid debug level."}
         texts = [as_text(argument) for argument in arguments[1:]]
         message = b" ".join([text for text in texts if text is not None])
-        self._levels[level](message.decode(errors="replace"))
+        self._runner.log(self._levels[level], message.decode(errors="replace"))
         return None
 
     def setresp(self, arguments: list[Any]) -> Value:

@@ -270,6 +270,10 @@ class Runner:
             self.engine.statistics.count_error(content)
         return make_reply(kind, content)
 
+    def log(self, write: Callable[[str], None], text: str) -> None:
+        """Write a script's line to the server's log, with the function for its level."""
+        write(text)
+
     def pause(self) -> bytes | None:
         """Let the server do other work. Return an error if the script has to end."""
         run = self.run

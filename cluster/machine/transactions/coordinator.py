@@ -266,10 +266,9 @@ class Coordinator(Execution):
             self._advance_deferred(steps)
         return self._run(steps)
 
-    def run_awaited(self) -> Rounds:
-        if any(step.is_awaited for step in self.deferred):
-            steps, self.deferred = self.deferred, []
-            yield from self._run(steps)
+    def run_deferred(self) -> Rounds:
+        steps, self.deferred = self.deferred, []
+        return self._run(steps)
 
     def _run(self, steps: list[Step]) -> Rounds:
         for step in steps:

@@ -148,6 +148,8 @@ class Execution(ABC):
     used_keys      the same for all keys that it uses
     is_private     the plan reads data that are not meant for the client's reply
     is_in_script   the current command is a script's
+    is_ending      the current plan expects no further steps once it has its replies
+    may_speculate  scripts may continue with predicted replies
     is_shared      it has the plans of several requests, so a refused step fails them all
     may_offload    each plan is that of a single read, whose steps may be slow
     turns          checks the order of the steps while several plans are interleaved
@@ -163,6 +165,8 @@ class Execution(ABC):
         self.used_keys: list[bytes] | None = None
         self.is_private = False
         self.is_in_script = False
+        self.is_ending = False
+        self.may_speculate = False
         self.is_shared = False
         self.may_offload = False
         self.turns: Turns | None = None
@@ -221,8 +225,13 @@ class Execution(ABC):
             turns.use(MESSAGES, True)
 
     @abstractmethod
+    def run_deferred(self) -> Rounds:
+        """Execute the deferred steps, and wait for those that another plan has sent."""
+
     def run_awaited(self) -> Rounds:
         """Execute the deferred steps, if the reply to any of them is awaited."""
+        if any(step.is_awaited for step in self.deferred):
+            yield from self.run_deferred()
 
     def send_afterwards(self, step: Step) -> None:
         """Send a command that uses no data as an ordinary request, after the commit."""

@@ -39,6 +39,7 @@ from sentrio.cluster.router.execution.interleaving import Interleaving, RunningP
 from sentrio.cluster.router.execution.job import Job
 from sentrio.cluster.router.execution.key_patterns import KeyPatterns
 from sentrio.cluster.router.execution.masters import Masters
+from sentrio.cluster.router.planning.speculation import Mispredicted
 from sentrio.cluster.router.upstream.dispatcher import RETRY_DELAY_NS
 from sentrio.cluster.router.upstream.errors import DISCARDED, DROPPED, TIMED_OUT, UNBOUND
 from sentrio.cluster.router.upstream.identity import Identity
@@ -70,7 +71,8 @@ class BatchDriver:
         self.masters = masters
         self.start = start
         self.patterns = KeyPatterns()
-        self.retries = 0  # attempts that have failed
+        self.retries = 0  # attempts that have met a conflict or an outage
+        self.mispredictions = 0  # attempts in which a predicted reply has misled a script
 
     def note_out_of_turn(self, jobs: list[Job]) -> None:
         """Note that the plans of these jobs could not be interleaved."""
@@ -99,6 +101,7 @@ class Batch:
         self._pool.ref_count += 1
         self._commits: list[Request] = []  # messages of the attempt that may have changed something
         self._is_serial = not self.is_shared  # each plan ends before the next one starts
+        self._may_speculate = True
         self._planned = 0  # jobs whose plans the attempt has begun
         self._replies: list[bytes] = []  # of the first jobs
         self._rounds = self._run()
@@ -183,6 +186,10 @@ class Batch:
                 self._driver.note_out_of_turn(self.jobs[: self._planned])
                 self._is_serial = True
                 continue
+            if isinstance(failure, Mispredicted):
+                self._driver.mispredictions += 1
+                self._may_speculate = False
+                continue
             if not isinstance(failure, StepRefused | AttemptFailed):
                 raise failure
             self._commits.clear()
@@ -195,6 +202,10 @@ class Batch:
                 if not failure.is_conflict or is_waiting or conflicts >= MAX_CONFLICTS:
                     return
                 continue
+            if self._may_speculate and (is_waiting or not failure.is_conflict):
+                # Perhaps only a wrong prediction has led to the slot that is unavailable.
+                self._may_speculate = False
+                known = KnownLocks()
             if conflicts >= MAX_CONFLICTS and failure.is_conflict and not is_waiting:
                 known.shards = {slot: True for slot, _ in dispatcher.masters()}
             if not failure.is_conflict or conflicts > MAX_IMMEDIATE_RETRIES:
@@ -211,6 +222,7 @@ class Batch:
         self._planned = 0
         attempt = Coordinator(first.context, masters, masters.make_id(), known, masters.tokens)
         attempt.is_shared = self.is_shared
+        attempt.may_speculate = self._may_speculate
         attempt.may_offload = all(job.is_read for job in self.jobs)
         if self.is_shared:
             attempt.before_first_round = self._lock_remaining
@@ -232,8 +244,8 @@ class Batch:
         interleaving = None if self._is_serial else Interleaving(attempt)
         try:
             for job in self.jobs:
-                if interleaving is not None and interleaving.must_drain(job):
-                    yield from interleaving.drain()
+                while interleaving is not None and interleaving.must_wait(job):
+                    yield from interleaving.advance()
                 if engine.ended_ns > deadline_ns:
                     break
                 job.commits = self._commits

@@ -3,7 +3,8 @@
 A plan starts while earlier ones still wait for replies, unless the keys that they declare conflict.
 Scripts start even then: sixteen scripts that each pop from one list and then add to another take
 two round trips together. The order of the steps is checked (:class:`Turns`), and a script that has
-broken it is treated like other requests for a while.
+broken it is treated like other requests for a while. No plan waits for a script that only has its
+predictions left to verify.
 """
 
 from __future__ import annotations
@@ -22,7 +23,10 @@ MAX_WAITING: Final = 16  # plans at once. Each script among them needs an interp
 class RunningPlan:
     """A job's plan in one attempt, with the attributes of the attempt that are its own."""
 
-    __slots__ = ("job", "turn", "plan", "context", "home_slot", "is_in_script", "keys", "finish")
+    __slots__ = (
+        *("job", "turn", "plan", "context", "home_slot"),
+        *("is_in_script", "is_ending", "keys", "finish"),
+    )
 
     def __init__(self, job: Job, turn: int, home_slot: int, is_sampled: bool) -> None:
         self.job = job
@@ -31,6 +35,7 @@ class RunningPlan:
         self.context = job.context
         self.home_slot = home_slot
         self.is_in_script = False
+        self.is_ending = False
         self.keys: list[bytes] | None = [] if is_sampled else None  # those that it has used
         self.finish: Finish = _NO_REPLY
 
@@ -40,6 +45,7 @@ class RunningPlan:
         attempt.context = self.context
         attempt.home_slot = self.home_slot
         attempt.is_in_script = self.is_in_script
+        attempt.is_ending = False
         attempt.is_abandoned = job.is_abandoned
         attempt.read_keys = job.read_keys
         attempt.used_keys = self.keys
@@ -61,13 +67,13 @@ class Interleaving:
         self._attempt = attempt
         attempt.collects_steps = True
 
-    def must_drain(self, job: Job) -> bool:
-        """Return whether the waiting plans must end before a job's plan starts."""
+    def must_wait(self, job: Job) -> bool:
+        """Return whether the waiting plans must advance before a job's plan starts."""
         if len(self.waiting) >= MAX_WAITING:
             return True
         for running in self.waiting:
             earlier = running.job
-            if not (earlier.is_optimistic and job.is_optimistic):
+            if not running.is_ending and not (earlier.is_optimistic and job.is_optimistic):
                 if _conflict(earlier.find_locks(), job.find_locks()):
                     return True
         return False
@@ -82,11 +88,15 @@ class Interleaving:
         if self._resume(running):
             self.waiting.append(running)
 
+    def advance(self) -> Rounds:
+        """Give the waiting plans their replies. Raises what the plans and the attempt raise."""
+        yield from self._attempt.send_collected()
+        self.waiting = [running for running in self.waiting if self._resume(running)]
+
     def drain(self) -> Rounds:
-        """Run the waiting plans to their ends. Raises OutOfTurn, and what the attempt raises."""
+        """Run the waiting plans to their ends. Raises like :meth:`advance`."""
         while self.waiting:
-            yield from self._attempt.send_collected()
-            self.waiting = [running for running in self.waiting if self._resume(running)]
+            yield from self.advance()
 
     def close(self) -> None:
         """End the waiting plans, because the attempt has failed."""
@@ -106,6 +116,7 @@ class Interleaving:
             return False
         running.context = attempt.context
         running.is_in_script = attempt.is_in_script
+        running.is_ending = attempt.is_ending
         return True
 
 

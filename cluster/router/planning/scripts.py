@@ -6,11 +6,8 @@ nothing that it has done was visible. An error of the script keeps its earlier w
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable, Generator
-from typing import TYPE_CHECKING, Any, Final
-
-import greenlet
+from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine.transactions.coordinator import AttemptFailed
 from sentrio.cluster.machine.transactions.messages import CHECK, StepRefused
@@ -24,37 +21,33 @@ from sentrio.cluster.machine.transactions.steps import (
 )
 from sentrio.cluster.router.encoded import read_items, read_number, read_text
 from sentrio.cluster.router.planning.broadcasts import Broadcasts
-from sentrio.cluster.router.planning.planner import (
-    FLUSHES,
-    Planner,
-    find_positions,
-    is_setting,
-    lock_keys,
+from sentrio.cluster.router.planning.planner import FLUSHES, Planner, find_positions, lock_keys
+from sentrio.cluster.router.planning.script_runner import DENIED, Call, ScriptRunner, make_digest
+from sentrio.cluster.router.planning.speculation import (
+    MAX_UNSENT_CALLS,
+    CallSite,
+    Mispredicted,
+    SiteKey,
+    Speculation,
 )
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.node.engine.arguments import script_key_count
-from sentrio.node.engine.command import MAY_REPLICATE, NOSCRIPT, PUBSUB, READONLY, WRITE, Command
-from sentrio.node.lua.conversion import CompileError, Value, make_error, make_value
+from sentrio.node.engine.command import PUBSUB, READONLY, WRITE, Command
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR
-from sentrio.node.protocol.resp import Encoded, Error, ReplyError, Status, encode, encode_error
+from sentrio.node.protocol.resp import ReplyError, encode_error
 from sentrio.node.protocol.slots import key_slot
-from sentrio.node.scripting.api import TARGETS, Api
-from sentrio.node.scripting.flags import ALLOW_OOM, NO_WRITES, parse_script_shebang
-from sentrio.node.scripting.libraries import LibraryCompiler
-from sentrio.node.scripting.runner import Runner, Script, ScriptRun, explain_failure
-from sentrio.node.scripting.scripts import MIN_MEMORY_LIMIT_BYTES
+from sentrio.node.scripting.flags import ALLOW_OOM, NO_WRITES
+from sentrio.node.scripting.runner import ScriptRun
 from sentrio.node.scripting.shard_view import ALL_KEYS_COMMANDS
 
 if TYPE_CHECKING:
-    from sentrio.node.engine.engine import Engine
     from sentrio.node.engine.session import Session
-    from sentrio.node.lua.interpreter import Interpreter
 
-TIME_SLICE_NS: Final = 5_000_000  # for which Lua runs before the router does other work
 MAX_RUNNING: Final = 64  # scripts at once, each with an interpreter
 MAX_IDLE_RUNNERS: Final = 16
-MAX_COMPILED: Final = 1_000  # scripts and libraries in one runner
+MAX_HELD_LINES: Final = 100  # of the log, while a run may still be replayed
+REPLAYED_CALLS_PER_SLICE: Final = 1_024  # then the router does other work
 # Limits of the texts for EVALSHA. The nodes have them, too.
 MAX_CACHED_SCRIPTS: Final = 1_000
 MAX_CACHED_SCRIPT_BYTES: Final = 32 * 1024 * 1024
@@ -62,127 +55,8 @@ MAX_CACHED_SCRIPT_BYTES: Final = 32 * 1024 * 1024
 # gets it again. A wrong choice costs time, but changes no result.
 LOCAL_RUNS: Final = 8
 MAX_REMEMBERED: Final = 10_000  # scripts for which that is counted
-STATUS: Final = 43  # +
-DENIED: Final = b"-NOPERM "
 OUT_OF_MEMORY: Final = b"-OOM "
 NOT_READ_ONLY: Final = b"ERR Can not execute a script with write flag using *_ro command."
-
-Call = tuple[Command, list[bytes], bool]
-"""A command of a script, and whether to execute it instead of only checking the user's rights."""
-
-
-class ScriptRunner(Runner):
-    """Runs one script at a time in a greenlet, which it leaves whenever it needs a reply."""
-
-    def __init__(self, engine: Engine) -> None:
-        super().__init__(engine)
-        self.memory_limit = MIN_MEMORY_LIMIT_BYTES
-        self.result = b""  # the encoded reply of the last script
-        self._interpreter: Interpreter | None = None
-        self._libraries = LibraryCompiler(self)
-        self._compiled: dict[tuple[bytes, bytes], Script] = {}  # by text and function, if any
-        self._worker: Any = None
-
-    def compile(self, text: bytes, function: bytes) -> Script:
-        """Return a script, or the ``function`` of a library. Raises ReplyError."""
-        script = self._compiled.get((text, function.lower()))
-        if script is not None:
-            return script
-        if len(self._compiled) > MAX_COMPILED:
-            self._interpreter = self._libraries.interpreter = None
-            self._compiled = {}
-        if function:
-            for name, each in self._libraries.compile(text, is_replayed=False).functions.items():
-                self._compiled[text, name.lower()] = each
-            return self._compiled[text, function.lower()]
-        flags, body = parse_script_shebang(text)
-        if self._interpreter is None:
-            api = Api(self)
-            functions = api.script_functions | api.eval_functions
-            self._interpreter = api.make_interpreter(functions, dict(TARGETS))
-        try:
-            number = self._interpreter.compile(body, b"@user_script")
-        except CompileError as error:
-            raise ReplyError(b"ERR Error compiling script (new function): " + error.text) from None
-        script = self._compiled[text, b""] = Script(self._interpreter, number, _digest(text), flags)
-        return script
-
-    def begin(self, run: ScriptRun, count: int, protocol: int) -> None:
-        """Get ready to run a script with ``count`` keys, which :meth:`resume` starts."""
-
-        def work(_: bytes) -> None:
-            script, argv = run.script, run.argv
-            machine = script.machine
-            machine.limit = self.memory_limit
-            try:
-                keys, arguments = argv[3 : 3 + count], argv[3 + count :]
-                reply = machine.run(script.number, keys, arguments, script.is_function)
-            finally:
-                self.run = None
-            if machine.used > self.memory_limit // 2:
-                script.interpreter.collect()
-            if type(reply) is tuple:
-                reply = Error(explain_failure(script, reply))
-            self.result = encode(reply, protocol)
-
-        self.run = run
-        self.client.protocol = 2
-        self._worker = greenlet.greenlet(work)
-
-    def resume(self, reply: bytes) -> Call | None:
-        """Continue with the reply to the last call. Return the next call, or None after a pause.
-
-        The script has ended when ``run`` is None.
-        """
-        run = self.run
-        assert run is not None
-        if not run.stop:
-            pause_at = self.engine.clock.monotonic_ns() + TIME_SLICE_NS
-            run.script.machine.pause_at = pause_at
-        self._worker.parent = greenlet.getcurrent()
-        call: Call | None = self._worker.switch(reply)
-        return call
-
-    def abandon(self) -> None:
-        """End the script, if it is still running."""
-        while self.run is not None:
-            self.end(refusals.SCRIPT_ABORTED)
-            self.resume(encode_error(refusals.SCRIPT_ABORTED))
-
-    # In the greenlet.
-
-    def pause(self) -> bytes | None:
-        run = self.run
-        if run is None:
-            return super().pause()
-        if not run.stop:
-            self._worker.parent.switch(None)
-        return run.stop or None
-
-    def may_call(self, command: Command, argv: list[bytes]) -> bool:
-        return not self._worker.parent.switch((command, argv, False)).startswith(DENIED)
-
-    def call(self, argv: list[Any]) -> Value:
-        run = self.run
-        command = self.find_command(argv)
-        if type(command) is not Command:
-            return command
-        assert run is not None
-        if run.stop:
-            return make_error(run.stop)
-        if command.flags & NOSCRIPT:
-            return make_error(b"ERR This Redis command is not allowed from script")
-        if command.name == b"swapdb":
-            return make_error(refusals.NO_SWAPDB)
-        if is_setting(command):
-            return make_error(refusals.SETTING_IN_SCRIPT % command.name)
-        if run.read_only and command.flags & (WRITE | MAY_REPLICATE):
-            return make_error(b"ERR Write commands are not allowed from read-only scripts.")
-        wire: bytes = self._worker.parent.switch((command, argv, True))
-        if wire.startswith(DENIED):
-            return make_error(b"ERR ACL failure in script: " + wire[len(DENIED) : -2])
-        reply = Status(wire[1:-2]) if wire[0] == STATUS else Encoded(wire)
-        return make_value(reply, self.client.protocol)
 
 
 class ScriptPlans:
@@ -199,6 +73,7 @@ class ScriptPlans:
         self._missing_runs: dict[int, int] = {}  # of LOCAL_RUNS, by `identify_script`
         self._idle: list[ScriptRunner] = []
         self._running: dict[ScriptRunner, None] = {}
+        self._sites: dict[SiteKey, CallSite] = {}
         self._texts: dict[bytes, bytes] = {}  # by digest
         self._text_bytes = 0
 
@@ -206,7 +81,7 @@ class ScriptPlans:
 
     def remember(self, text: bytes) -> None:
         """Keep a text for EVALSHA."""
-        digest = _digest(text)
+        digest = make_digest(text)
         if digest not in self._texts:
             self._texts[digest] = text
             self._text_bytes += len(text)
@@ -289,7 +164,7 @@ class ScriptPlans:
                 raise ReplyError(NOT_READ_ONLY)
             is_read_only = is_read_only or bool(command.flags & READONLY)
             run = ScriptRun(script, argv, runner.client, is_read_only, False)
-            runner.begin(run, count, context.protocol)
+            run.key_count = count
             slots = yield from self._serve(execution, runner, run)
             owners = self._dispatcher.owners
             home = owners[slot if positions else execution.home_slot]
@@ -303,6 +178,7 @@ class ScriptPlans:
             execution.context = context
             execution.is_in_script = False
             runner.abandon()
+            runner.held_lines = None
             del self._running[runner]
             if len(self._idle) < MAX_IDLE_RUNNERS:
                 self._idle.append(runner)
@@ -329,45 +205,105 @@ class ScriptPlans:
     ) -> Generator[Round, None, set[int]]:
         """Execute the calls of a script until it ends. Return their slots, with -1 for all."""
         slots: set[int] = set()
+        protocol = execution.context.protocol
+        speculation = None
+        # A replay would change a library's variables twice, and MONITOR must show only real calls.
+        if execution.may_speculate and not run.script.is_function and self.on_call is None:
+            speculation = Speculation(self._sites, run.script.name, execution.context.user)
+            runner.held_lines = []
+        runner.begin(run, protocol)
         call = runner.resume(b"")
-        while runner.run is not None:
+        while True:
+            if speculation is not None:
+                # A script that computes for long may be in a loop because of a wrong prediction.
+                is_last = call is None or len(runner.held_lines or ()) > MAX_HELD_LINES
+                if is_last or not _may_run_ahead(call) or speculation.is_due():
+                    call = yield from _verify(execution, runner, run, call, speculation, protocol)
+                    if is_last or call is None or speculation.is_exhausted():
+                        speculation = None
+                        runner.release_lines()
+            if runner.run is None:
+                return slots
             reply = b""
             if call is None:
                 yield pause()
             else:
-                command, argv, is_executed = call
-                old = execution.context
-                if self.on_call is not None and is_executed:
-                    self.on_call(runner.client, old.db, argv)
-                protocol = runner.client.protocol
-                if old.protocol != protocol:
-                    execution.context = StepContext(
-                        old.db, protocol, old.user, old.password, old.allows_oom
-                    )
-                positions = find_positions(command, argv)
-                for at in positions:
-                    slots.add(key_slot(argv[at]))
-                if command.name in ALL_KEYS_COMMANDS:
-                    slots.add(-1)
-                # Otherwise a part of this command, or of an earlier one, may be what is refused.
-                is_alone = len(positions) == 1 and not execution.deferred
-                try:
-                    reply = yield from self._call(execution, command, argv, positions, is_executed)
-                    if is_executed and command.flags & WRITE:
-                        execution.context = execution.context.allow_oom()
-                except StepRefused as refusal:
-                    reply = refusal.wire
-                    is_clean = is_alone and reply.startswith(OUT_OF_MEMORY)
-                    if execution.is_shared or not (is_clean or reply.startswith(DENIED)):
-                        raise
-            if execution.is_abandoned():
-                runner.end(refusals.SCRIPT_ABORTED)
-            if run.stop:
-                raise StepRefused(encode_error(run.stop))
+                positions = self._begin_call(execution, runner, call, slots)
+                if speculation is None:
+                    reply = yield from self._call(execution, call, positions)
+                else:
+                    reply = yield from self._call_ahead(execution, call, positions, speculation)
+            _check_stop(execution, runner, run)
             call = runner.resume(reply)
-        return slots
+
+    def _begin_call(
+        self, execution: Execution, runner: ScriptRunner, call: Call, slots: set[int]
+    ) -> list[int]:
+        """Get ready for a call, add its slots to ``slots``, and return the positions of its keys."""
+        command, argv, is_executed = call
+        old = execution.context
+        if self.on_call is not None and is_executed:
+            self.on_call(runner.client, old.db, argv)
+        protocol = runner.client.protocol
+        if old.protocol != protocol:
+            execution.context = StepContext(
+                old.db, protocol, old.user, old.password, old.allows_oom
+            )
+        positions = find_positions(command, argv)
+        for at in positions:
+            slots.add(key_slot(argv[at]))
+        if command.name in ALL_KEYS_COMMANDS:
+            slots.add(-1)
+        return positions
+
+    def _call_ahead(
+        self, execution: Execution, call: Call, positions: list[int], speculation: Speculation
+    ) -> Generator[Round, None, bytes]:
+        """Return a call's predicted reply, or else its real one. Raises Mispredicted."""
+        command, argv, is_executed = call
+        recorded = speculation.begin_call(
+            command.name, argv, is_executed, execution.context.protocol
+        )
+        reply = recorded.site.predict()
+        if not _may_run_ahead(call) or not (reply or speculation.has_predictions()):
+            reply = yield from self._call(execution, call, positions)
+            speculation.end_call(recorded, reply, None)
+            return reply
+        try:
+            finish = yield from self.planner.plan(execution, command, argv)
+            if reply and speculation.unsent < MAX_UNSENT_CALLS:
+                speculation.end_call(recorded, reply, finish)
+            else:
+                yield from execution.run_awaited()
+                reply = finish()
+                speculation.end_call(recorded, reply, None)
+                speculation.unsent = 0
+        except StepRefused:
+            raise Mispredicted from None  # only a run that waits can tell which call is refused
+        if command.flags & WRITE:
+            execution.context = execution.context.allow_oom()
+        return reply
 
     def _call(
+        self, execution: Execution, call: Call, positions: list[int]
+    ) -> Generator[Round, None, bytes]:
+        """Return the reply to a call. That may be a refusal after which the script can go on."""
+        command, argv, is_executed = call
+        # Otherwise a part of this command, or of an earlier one, may be what is refused.
+        is_alone = len(positions) == 1 and not execution.deferred
+        try:
+            reply = yield from self._execute(execution, command, argv, positions, is_executed)
+        except StepRefused as refusal:
+            reply = refusal.wire
+            is_clean = is_alone and reply.startswith(OUT_OF_MEMORY)
+            if execution.is_shared or not (is_clean or reply.startswith(DENIED)):
+                raise
+            return reply
+        if is_executed and command.flags & WRITE:
+            execution.context = execution.context.allow_oom()
+        return reply
+
+    def _execute(
         self,
         execution: Execution,
         command: Command,
@@ -395,10 +331,65 @@ class ScriptPlans:
         return finish()
 
 
+def _may_run_ahead(call: Call | None) -> bool:
+    """Return whether a call may rest on predictions, since only its keys or its message matter."""
+    if call is None:
+        return False
+    command, _, is_executed = call
+    return is_executed and (len(command.spec.keys) > 0 or command.name == b"publish")
+
+
+def _check_stop(execution: Execution, runner: ScriptRunner, run: ScriptRun) -> None:
+    """Raise StepRefused if the script has been killed, or its client has gone."""
+    if runner.run is not None and execution.is_abandoned():
+        runner.end(refusals.SCRIPT_ABORTED)
+    if run.stop:
+        raise StepRefused(encode_error(run.stop))
+
+
+def _verify(
+    execution: Execution,
+    runner: ScriptRunner,
+    run: ScriptRun,
+    call: Call | None,
+    speculation: Speculation,
+    protocol: int,
+) -> Generator[Round, None, Call | None]:
+    """Get the real replies, and replay the script if any differs. Raises Mispredicted.
+
+    ``call`` is what the script is waiting for. The result is the same for the verified script.
+    """
+    if not speculation.has_predictions():
+        return call
+    execution.is_ending = runner.run is None
+    try:
+        yield from execution.run_deferred()
+    except StepRefused:
+        raise Mispredicted from None
+    finally:
+        execution.is_ending = False
+    _check_stop(execution, runner, run)
+    if not speculation.compare():
+        return call
+    runner.abandon()
+    run.stop = b""
+    runner.held_lines = []
+    runner.begin(run, protocol)
+    call = runner.resume(b"")
+    for at, recorded in enumerate(speculation.calls):
+        if call is not None and at % REPLAYED_CALLS_PER_SLICE == REPLAYED_CALLS_PER_SLICE - 1:
+            yield pause()
+            _check_stop(execution, runner, run)
+        while call is None and runner.run is not None:
+            yield pause()
+            _check_stop(execution, runner, run)
+            call = runner.resume(b"")
+        if call is None or not recorded.matches(call[1], call[2], runner.client.protocol):
+            raise speculation.blame(at)
+        call = runner.resume(recorded.reply)
+    return call
+
+
 def identify_script(argv: list[bytes]) -> int:
     """Tell scripts apart. One script may be local with hash tags, and distributed without."""
     return hash(argv[1]) ^ (len(argv) > 3 and b"{" in argv[3])
-
-
-def _digest(text: bytes) -> bytes:
-    return hashlib.sha1(text).hexdigest().encode()

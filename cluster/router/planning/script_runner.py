@@ -1,0 +1,176 @@
+"""Runs Lua in the router, as a coroutine that stops at each call of a command."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+import greenlet
+
+from sentrio.cluster.router.planning.planner import is_setting
+from sentrio.node.engine.command import MAY_REPLICATE, NOSCRIPT, WRITE, Command
+from sentrio.node.lua.conversion import CompileError, Value, make_error, make_value
+from sentrio.node.protocol import refusals
+from sentrio.node.protocol.resp import Encoded, Error, ReplyError, Status, encode, encode_error
+from sentrio.node.scripting.api import TARGETS, Api
+from sentrio.node.scripting.flags import parse_script_shebang
+from sentrio.node.scripting.libraries import LibraryCompiler
+from sentrio.node.scripting.runner import Runner, Script, ScriptRun, explain_failure
+from sentrio.node.scripting.scripts import MIN_MEMORY_LIMIT_BYTES
+
+if TYPE_CHECKING:
+    from sentrio.node.engine.engine import Engine
+    from sentrio.node.lua.interpreter import Interpreter
+
+TIME_SLICE_NS: Final = 5_000_000  # for which Lua runs before the router does other work
+MAX_COMPILED: Final = 1_000  # scripts and libraries in one runner
+STATUS: Final = 43  # +
+INTEGER: Final = 58  # :
+BULK: Final = 36  # $
+MINUS: Final = 45
+DENIED: Final = b"-NOPERM "
+
+Call = tuple[Command, list[bytes], bool]
+"""A command of a script, and whether to execute it instead of only checking the user's rights."""
+
+
+class ScriptRunner(Runner):
+    """Runs one script at a time in a greenlet, which it leaves whenever it needs a reply.
+
+    ``held_lines`` collects what the script logs, unless it is None, because a run may be replayed.
+    """
+
+    def __init__(self, engine: Engine) -> None:
+        super().__init__(engine)
+        self.memory_limit = MIN_MEMORY_LIMIT_BYTES
+        self.result = b""  # the encoded reply of the last script
+        self.held_lines: list[tuple[Callable[[str], None], str]] | None = None
+        self._interpreter: Interpreter | None = None
+        self._libraries = LibraryCompiler(self)
+        self._compiled: dict[tuple[bytes, bytes], Script] = {}  # by text and function, if any
+        self._worker: Any = None
+
+    def compile(self, text: bytes, function: bytes) -> Script:
+        """Return a script, or the ``function`` of a library. Raises ReplyError."""
+        script = self._compiled.get((text, function.lower()))
+        if script is not None:
+            return script
+        if len(self._compiled) > MAX_COMPILED:
+            self._interpreter = self._libraries.interpreter = None
+            self._compiled = {}
+        if function:
+            for name, each in self._libraries.compile(text, is_replayed=False).functions.items():
+                self._compiled[text, name.lower()] = each
+            return self._compiled[text, function.lower()]
+        flags, body = parse_script_shebang(text)
+        if self._interpreter is None:
+            api = Api(self)
+            functions = api.script_functions | api.eval_functions
+            self._interpreter = api.make_interpreter(functions, dict(TARGETS))
+        try:
+            number = self._interpreter.compile(body, b"@user_script")
+        except CompileError as error:
+            raise ReplyError(b"ERR Error compiling script (new function): " + error.text) from None
+        script = self._compiled[text, b""] = Script(
+            self._interpreter, number, make_digest(text), flags
+        )
+        return script
+
+    def begin(self, run: ScriptRun, protocol: int) -> None:
+        """Get ready to run a script, which :meth:`resume` starts."""
+
+        def work(_: bytes) -> None:
+            script, argv, count = run.script, run.argv, run.key_count
+            machine = script.machine
+            machine.limit = self.memory_limit
+            try:
+                keys, arguments = argv[3 : 3 + count], argv[3 + count :]
+                reply = machine.run(script.number, keys, arguments, script.is_function)
+            finally:
+                self.run = None
+            if machine.used > self.memory_limit // 2:
+                script.interpreter.collect()
+            if type(reply) is tuple:
+                reply = Error(explain_failure(script, reply))
+            self.result = encode(reply, protocol)
+
+        self.run = run
+        self.client.protocol = 2
+        self._worker = greenlet.greenlet(work)
+
+    def resume(self, reply: bytes) -> Call | None:
+        """Continue with the reply to the last call. Return the next call, or None after a pause.
+
+        The script has ended when ``run`` is None.
+        """
+        run = self.run
+        assert run is not None
+        if not run.stop:
+            pause_at = self.engine.clock.monotonic_ns() + TIME_SLICE_NS
+            run.script.machine.pause_at = pause_at
+        self._worker.parent = greenlet.getcurrent()
+        call: Call | None = self._worker.switch(reply)
+        return call
+
+    def abandon(self) -> None:
+        """End the script, if it is still running."""
+        while self.run is not None:
+            self.end(refusals.SCRIPT_ABORTED)
+            self.resume(encode_error(refusals.SCRIPT_ABORTED))
+
+    def release_lines(self) -> None:
+        """Log the lines that have been held back, and further lines at once."""
+        lines, self.held_lines = self.held_lines, None
+        for write, text in lines or ():
+            write(text)
+
+    # In the greenlet.
+
+    def log(self, write: Callable[[str], None], text: str) -> None:
+        if self.held_lines is None:
+            write(text)
+        else:
+            self.held_lines.append((write, text))
+
+    def pause(self) -> bytes | None:
+        run = self.run
+        if run is None:
+            return super().pause()
+        if not run.stop:
+            self._worker.parent.switch(None)
+        return run.stop or None
+
+    def may_call(self, command: Command, argv: list[bytes]) -> bool:
+        return not self._worker.parent.switch((command, argv, False)).startswith(DENIED)
+
+    def call(self, argv: list[Any]) -> Value:
+        run = self.run
+        command = self.find_command(argv)
+        if type(command) is not Command:
+            return command
+        assert run is not None
+        if run.stop:
+            return make_error(run.stop)
+        if command.flags & NOSCRIPT:
+            return make_error(b"ERR This Redis command is not allowed from script")
+        if command.name == b"swapdb":
+            return make_error(refusals.NO_SWAPDB)
+        if is_setting(command):
+            return make_error(refusals.SETTING_IN_SCRIPT % command.name)
+        if run.read_only and command.flags & (WRITE | MAY_REPLICATE):
+            return make_error(b"ERR Write commands are not allowed from read-only scripts.")
+        wire: bytes = self._worker.parent.switch((command, argv, True))
+        if wire[0] == INTEGER:
+            return int(wire[1:-2])
+        if wire[0] == BULK and wire[1] != MINUS:
+            return wire[wire.find(b"\n") + 1 : -2]
+        if wire.startswith(DENIED):
+            return make_error(b"ERR ACL failure in script: " + wire[len(DENIED) : -2])
+        reply = Status(wire[1:-2]) if wire[0] == STATUS else Encoded(wire)
+        return make_value(reply, self.client.protocol)
+
+
+def make_digest(text: bytes) -> bytes:
+    """Return the name of a script for EVALSHA."""
+    return hashlib.sha1(text).hexdigest().encode()

@@ -1,0 +1,181 @@
+"""Saves round trips for a script that the router runs, by predicting the replies to its calls.
+
+Most replies either are the same in every run, like that to EXISTS for a job, or are ignored, like
+that to XADD. The script therefore continues with the reply that the same call got last time, and
+its commands are sent later, together. The real replies are compared with the predictions before the
+script counts as finished. If any differs, the script is *replayed* from its start with the real
+replies. The replay must make exactly the calls that have been executed, or the attempt is aborted
+(:class:`Mispredicted`). A prediction can thus cost time, but never changes a result.
+
+This is speculative execution as in Speculator (Nightingale, Chen and Flinn, 2005).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.cluster.machine.transactions.steps import Finish
+from sentrio.node.protocol.replies import ERROR
+
+MAX_SITES: Final = 4_096  # of all scripts
+MAX_PREDICTION_BYTES: Final = 2_048
+MAX_UNSENT_CALLS: Final = 256  # of one run
+MAX_RECORD_BYTES: Final = 8 * 1024 * 1024  # of the calls and replies that a run keeps for replays
+CALL_BYTES: Final = 256  # the memory of a recorded call, besides its words and its reply
+# After a reply has misled a script, this many calls at its site wait for their replies. A reply that
+# equals the one before counts for several calls, so one exception is soon forgiven.
+PENALTY: Final = 8_192
+REPEAT_CREDIT: Final = 128
+
+
+class Mispredicted(Exception):
+    """Nothing has changed, and the next attempt must not predict replies."""
+
+
+class CallSite:
+    """A place in a script that calls a command, with its last ``reply``, or b""."""
+
+    __slots__ = ("reply", "penalty")
+
+    def __init__(self) -> None:
+        self.reply = b""
+        self.penalty = 0
+
+    def predict(self) -> bytes:
+        """Return the encoded reply that the next call will probably get, or b""."""
+        return b"" if self.penalty else self.reply
+
+    def observe(self, reply: bytes) -> None:
+        """Learn from a real reply."""
+        if self.penalty:
+            self.penalty = max(self.penalty - (REPEAT_CREDIT if reply == self.reply else 1), 0)
+        if len(reply) <= MAX_PREDICTION_BYTES and reply[0] != ERROR:
+            self.reply = reply
+
+
+# The script's digest, its user, the names of the previous command and of this one, the number of
+# words, and the protocol. With the user in the key, no script sees a reply to another user.
+SiteKey = tuple[bytes, bytes, bytes, bytes, int, int]
+
+
+class RecordedCall:
+    """A call of a script. ``reply`` is what the script got. ``finish`` returns the real reply."""
+
+    __slots__ = ("argv", "is_executed", "protocol", "site", "reply", "finish", "was_wrong")
+
+    def __init__(self, argv: list[bytes], is_executed: bool, protocol: int, site: CallSite) -> None:
+        self.argv = argv
+        self.is_executed = is_executed
+        self.protocol = protocol
+        self.site = site
+        self.reply = b""
+        self.finish: Finish | None = None  # None: `reply` is the real one
+        self.was_wrong = False  # the reply was predicted, and the real one differs
+
+    def matches(self, argv: list[bytes], is_executed: bool, protocol: int) -> bool:
+        """Return whether a replay has made this call."""
+        return argv == self.argv and is_executed == self.is_executed and protocol == self.protocol
+
+
+class Speculation:
+    """The calls of one run of a script. ``sites`` are shared by all runs."""
+
+    __slots__ = (
+        "calls",
+        "unsent",
+        "_sites",
+        "_script",
+        "_user",
+        "_previous",
+        "_verified",
+        "_has_predictions",
+        "_replayed",
+        "_size",
+    )
+
+    def __init__(self, sites: dict[SiteKey, CallSite], script: bytes, user: bytes) -> None:
+        self.calls: list[RecordedCall] = []
+        self.unsent = 0  # predicted calls since the last round trip
+        self._sites = sites
+        self._script = script
+        self._user = user
+        self._previous = b""
+        self._verified = 0  # the first calls, which the script has made knowing all real replies
+        self._has_predictions = False
+        self._replayed = 0  # calls in all replays
+        self._size = 0
+
+    def begin_call(
+        self, name: bytes, argv: list[bytes], is_executed: bool, protocol: int
+    ) -> RecordedCall:
+        """Record the next call. :meth:`end_call` must follow."""
+        key = (self._script, self._user, self._previous, name, len(argv), protocol)
+        site = self._sites.get(key) if is_executed else CallSite()
+        if site is None:
+            if len(self._sites) >= MAX_SITES:
+                self._sites.clear()
+            site = self._sites[key] = CallSite()
+        self._previous = name
+        call = RecordedCall(argv, is_executed, protocol, site)
+        self.calls.append(call)
+        return call
+
+    def end_call(self, call: RecordedCall, reply: bytes, finish: Finish | None) -> None:
+        """Record a real reply, or a predicted one with the function that will have the real one."""
+        call.reply = reply
+        call.finish = finish
+        if finish is None:
+            call.site.observe(reply)
+        else:
+            self.unsent += 1
+            self._has_predictions = True
+        self._size += CALL_BYTES + len(reply)
+        for word in call.argv:
+            self._size += len(word)
+
+    def has_predictions(self) -> bool:
+        """Return whether the script has got a reply that has not been verified."""
+        return self._has_predictions
+
+    def is_due(self) -> bool:
+        """Return whether the predictions must be verified before the next call.
+
+        That happens whenever the number of calls has doubled, so all replays take linear time.
+        """
+        limit = max(2 * self._verified, MAX_UNSENT_CALLS)
+        return len(self.calls) >= limit or self._size > MAX_RECORD_BYTES
+
+    def is_exhausted(self) -> bool:
+        """Return whether further predictions would take too much memory, or too many replays."""
+        is_slow = self._replayed > 2 * len(self.calls) + MAX_UNSENT_CALLS
+        return is_slow or self._size > MAX_RECORD_BYTES
+
+    def compare(self) -> bool:
+        """Take the real replies, which must have arrived. Return whether a replay is needed."""
+        needs_replay = False
+        for call in self.calls[self._verified :]:
+            if call.finish is not None:
+                reply = call.finish()
+                call.site.observe(reply)
+                call.was_wrong = reply != call.reply
+                needs_replay |= call.was_wrong
+                self._size += len(reply) - len(call.reply)
+                call.reply = reply
+                call.finish = None
+        self._verified = len(self.calls)
+        self._has_predictions = False
+        self.unsent = 0
+        self._replayed += len(self.calls) if needs_replay else 0
+        return needs_replay
+
+    def blame(self, position: int) -> Mispredicted:
+        """Return the exception for a replay that has not made the call at this position.
+
+        The last wrong prediction before it is the most likely cause. If it is innocent, a later run
+        finds the next one.
+        """
+        for call in reversed(self.calls[:position]):
+            if call.was_wrong:
+                call.site.penalty = PENALTY
+                break
+        return Mispredicted()
