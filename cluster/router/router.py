@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sentrio.cluster.router.administration.clients import ClusterClients
+from sentrio.cluster.router.administration.colocation import Colocation
 from sentrio.cluster.router.administration.info import ROUTER_SECTION
 from sentrio.cluster.router.administration.monitoring import Monitoring
 from sentrio.cluster.router.administration.peers import Peers
@@ -108,6 +109,8 @@ class Router(Component):
         clients = ClusterClients(handlers, dispatcher, self._peers, self._start)
         broadcasting.observers[b"acl|deluser"] = clients.disconnect_users
         self._monitoring = Monitoring(handlers, dispatcher, self._peers, scripts, self._start)
+        affinity = self.coordination.affinity
+        self._colocation = Colocation(dispatcher, self.discovery, affinity, self._start)
         config.on_change(("router-order", "router-timeout"), self._configure)
         config.on_change(("masteruser", "masterauth", "requirepass"), self._log_in)
         self._configure()
@@ -145,6 +148,7 @@ class Router(Component):
             ("router_transaction_batches", self.coordination.committed),
             ("router_transaction_retries", self.coordination.retries),
             ("router_script_mispredictions", self.coordination.mispredictions),
+            ("router_colocated_slots", self._colocation.moved_slots),
             ("router_awaited_keys", len(self.blocking.table.queues)),
             ("router_recoveries", self.recoveries.count),
             ("router_slow_reads", len(self._claims.running)),
@@ -169,6 +173,7 @@ class Router(Component):
         self._claims.tick()
         self.rights.tick(now_ns)
         self.coordination.tick(now_ns)
+        self._colocation.tick()
         links = [link for pool in self.dispatcher.pools for link in pool.upstreams.values()]
         for link in links:
             link.acknowledge_if_idle(now_ns)

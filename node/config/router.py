@@ -3,7 +3,7 @@
 from typing import Final
 
 from sentrio.node.config.checks import check_nodes
-from sentrio.node.config.directive import Directive, Enum, Integer, Text
+from sentrio.node.config.directive import Bool, Directive, Enum, Integer, Text
 from sentrio.node.config.syntax import INT64_MAX
 
 ROUTER: Final[list[Directive]] = [
@@ -15,6 +15,20 @@ ROUTER: Final[list[Directive]] = [
         mutable=False,
         absent_if_empty=True,
         check=check_nodes,
+    ),
+    Bool(
+        "router-colocation",
+        True,
+        "Whether the router moves hot slots that requests keep using together to one shard. It "
+        "does so only with `sync-replication`.",
+    ),
+    Integer(
+        "router-colocation-threshold",
+        20,
+        1,
+        INT64_MAX,
+        "How many requests per second must use the same slots of several shards before these are "
+        "moved together.",
     ),
     Enum(
         "router-order",

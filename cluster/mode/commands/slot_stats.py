@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.mode.commands.family import ClusterFamily, parse_slot
+from sentrio.cluster.mode.commands.family import DISABLED, ClusterFamily, parse_slot
 from sentrio.cluster.mode.slot_keys import slot_index
 from sentrio.cluster.mode.slot_stats import SlotStats
 from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer, subcommand_error
@@ -127,6 +127,22 @@ class SlotStatsCommand(ClusterFamily):
         values = self._measure(metric, slots)
         order = sorted(range(len(slots)), key=values.__getitem__, reverse=not ascending)
         return self._describe([slots[at] for at in order[:limit]], ctx.protocol)
+
+    @GROUP.command(
+        "cluster|slot_memory",
+        -3,
+        "loading stale",
+        since="7.4.0",
+        complexity="O(N) where N is the number of slots.",
+        summary="Estimates the memory of slots on this node. Only Sentrio has this command.",
+        syntax="slot:integer [slot:integer ...]",
+        doc_flags=("syscmd",),
+    )
+    def slot_memory(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Return the bytes of each slot, whatever ``cluster-slot-stats-enabled`` is."""
+        if self._cluster is None:
+            raise ReplyError(DISABLED)
+        return self._measure(b"memory-bytes", [parse_slot(word) for word in argv[2:]])
 
     def _measure(self, metric: bytes, slots: list[int]) -> list[int]:
         """Return the value of one metric for each slot."""

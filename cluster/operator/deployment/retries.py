@@ -34,7 +34,11 @@ _MOVED_TEXTS: Final = (
     "I don't know about node",
     "Unknown node",
     "Target node is not a master",
+    "Slots are not served by this node",
+    "Requested slots span multiple shards",
 )
+# An atomic migration, such as a router's colocation of hot slots, keeps SETSLOT out until it ends.
+_MIGRATION_TEXTS: Final = ("ERR Slot export in progress", "ERR Slot import in progress")
 
 
 class StaleTopology(Exception):
@@ -51,7 +55,7 @@ def classify(text: str) -> str:
     code = text.partition(" ")[0]
     if code == "BUSYKEY":
         return BUSY_KEY
-    if code in _TRANSIENT_CODES:
+    if code in _TRANSIENT_CODES or text.startswith(_MIGRATION_TEXTS):
         return TRANSIENT
     if code in _MOVED_CODES or any(known in text for known in _MOVED_TEXTS):
         return TOPOLOGY_CHANGED

@@ -476,12 +476,15 @@ async def del_node(
     if display.dry_run:
         return document
     display.confirm("Remove it?")
-    if moves:
+    while moves:
         await execute_moves(pool, topology, moves, options, display)
         # A master without slots may have become a replica, and so may its replicas.
         topology = await pool.survey_when_loaded()
         others = [m for m in topology.members.values() if m.id != node_id]
         orphans = topology.replicas_of(node_id)
+        # A router may have moved hot slots to the node since the plan was made.
+        slots = {m.id: m.me.slot_set for m in topology.masters()}
+        moves = plan_drain(slots, node_id) if slots.get(node_id) else []
     member = topology.members.get(node_id)
     pool.entry = others[0].address
     for orphan in orphans:

@@ -3,5 +3,6 @@
 - :mod:`.server_commands`: routes ROLE, INFO, DEBUG and CONFIG SET.
 - :mod:`.info` and :mod:`.reports`: merge the masters' INFO, logs and statistics.
 - :mod:`.clients` and :mod:`.monitoring`: CLIENT and MONITOR over all nodes and routers.
+- :mod:`.colocation`: moves hot slots together, to the master that :mod:`.placement` chooses.
 - :mod:`.peers`: finds those servers, and connects to them on a client's behalf.
 """

@@ -35,6 +35,7 @@ from sentrio.cluster.machine.transactions.steps import (
     pause,
 )
 from sentrio.cluster.machine.transactions.turns import OutOfTurn
+from sentrio.cluster.router.execution.affinity import Affinity
 from sentrio.cluster.router.execution.interleaving import Interleaving, RunningPlan
 from sentrio.cluster.router.execution.job import Job
 from sentrio.cluster.router.execution.key_patterns import KeyPatterns
@@ -71,6 +72,7 @@ class BatchDriver:
         self.masters = masters
         self.start = start
         self.patterns = KeyPatterns()
+        self.affinity = Affinity()
         self.retries = 0  # attempts that have met a conflict or an outage
         self.mispredictions = 0  # attempts in which a predicted reply has misled a script
 
@@ -276,8 +278,10 @@ class Batch:
 
     def _note_keys(self, keys: list[bytes], weight: int) -> None:
         owners = self._dispatcher.owners
-        if len({owners[key_slot(key)] for key in keys}) > 1:
+        slots = {key_slot(key) for key in keys}
+        if len({owners[slot] for slot in slots}) > 1:
             self._driver.patterns.add(keys, weight)
+            self._driver.affinity.add(slots, weight)
 
     def _has_cancelled_job(self) -> bool:
         return any(job.is_cancelled for job in self.jobs)

@@ -131,6 +131,8 @@ class ScriptPlans:
         """Return the plan of EVAL, FCALL or one of their relatives."""
         positions = lock_keys(execution, command, argv)
         slot = key_slot(argv[positions[0]]) if positions else execution.find_any_slot()
+        if execution.used_keys is not None:
+            execution.used_keys += [argv[at] for at in positions]  # they choose the script's node
         is_function = command.name.startswith(b"fcall")
         try:
             source = execution.sources.get((command.name, argv[1]))
@@ -239,7 +241,7 @@ class ScriptPlans:
     def _begin_call(
         self, execution: Execution, runner: ScriptRunner, call: Call, slots: set[int]
     ) -> list[int]:
-        """Get ready for a call, add its slots to ``slots``, and return the positions of its keys."""
+        """Prepare a call, add its slots to ``slots``, and return the positions of its keys."""
         command, argv, is_executed = call
         old = execution.context
         if self.on_call is not None and is_executed:

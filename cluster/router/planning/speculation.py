@@ -22,8 +22,8 @@ MAX_PREDICTION_BYTES: Final = 2_048
 MAX_UNSENT_CALLS: Final = 256  # of one run
 MAX_RECORD_BYTES: Final = 8 * 1024 * 1024  # of the calls and replies that a run keeps for replays
 CALL_BYTES: Final = 256  # the memory of a recorded call, besides its words and its reply
-# After a reply has misled a script, this many calls at its site wait for their replies. A reply that
-# equals the one before counts for several calls, so one exception is soon forgiven.
+# After a reply has misled a script, this many calls at its site wait for their replies. A reply
+# that equals the one before counts for several calls, so one exception is soon forgiven.
 PENALTY: Final = 8_192
 REPEAT_CREDIT: Final = 128
 

@@ -1,0 +1,224 @@
+"""Moves hot slots that transactions keep using together to one shard (`router-colocation`).
+
+Their requests then run on one node, in one round trip. The idea is that of Clay (Serafini and
+others, 2016). A move is an ordinary atomic slot migration, so it is as safe as an operator's, and
+it needs nothing more of the router once it has begun.
+
+An operator's work comes first. Slots move only if two surveys in a row have found the same layout,
+no other migration, and all shards serving with synchronous replication. Without that, a failover
+right after a move could lose the slots' keys.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Final
+
+import trio
+
+from sentrio.cluster.machine.slot_moves import FINAL, SUCCESS, combine_ranges
+from sentrio.cluster.router.administration.placement import MasterState, choose_target
+from sentrio.cluster.router.execution.affinity import (
+    MAX_GROUP_SLOTS,
+    Affinity,
+    SlotGroup,
+    extend_group,
+)
+from sentrio.cluster.router.upstream.discovery import Discovery
+from sentrio.cluster.router.upstream.dispatcher import Dispatcher
+from sentrio.cluster.router.upstream.node import UpstreamNode
+from sentrio.node.client.codec import Reply, parse_pairs, raise_if_error
+from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.info import parse_info
+from sentrio.node.client.topology import NodeLine
+from sentrio.node.protocol.slots import SLOTS
+
+WINDOW_SECONDS: Final = 1.0
+MAX_PAUSE_WINDOWS: Final = 60  # between attempts that move nothing
+MIN_STAY_SECONDS: Final = 300  # of a slot that has moved, for whatever reason
+# A migration forks its source, which stalls for about 10 ms per GB. This keeps that below 0.1%.
+EXPORT_INTERVAL_SECONDS_PER_GB: Final = 10
+MAX_REMEMBERED_GROUPS: Final = 64
+MAX_CANDIDATES: Final = 8  # groups that one attempt considers
+
+
+@dataclass(frozen=True, slots=True)
+class _Report:
+    """A master's own line of CLUSTER NODES, its INFO, and its CLUSTER GETSLOTMIGRATIONS."""
+
+    line: NodeLine
+    info: dict[str, str]
+    moves: list[dict[str, Reply]]
+
+    def is_settled(self, earlier: _Report | None) -> bool:
+        """Return whether the master is healthy, and no slot has been moving since ``earlier``."""
+        line = self.line
+        return (
+            earlier is not None
+            and (line.id, line.slots) == (earlier.line.id, earlier.line.slots)
+            and not (line.migrating or line.importing)
+            and all(move["state"] in FINAL for move in self.moves)
+            and self.info.get("sync_state") == "serving"
+        )
+
+    def summarize(self, earlier: _Report) -> MasterState:
+        """Return the master's state, with its load since ``earlier``."""
+        now = self._read_clock()
+        used_memory = int(self.info["used_memory"])
+        interval = EXPORT_INTERVAL_SECONDS_PER_GB * used_memory / 1e9
+        arrived, may_export = 0, True
+        for move in self.moves:
+            age = now - move["last_update_time"]
+            if move["operation"] == "EXPORT":
+                # Whatever has made a migration fail would probably stop the next one, too.
+                may_export &= age >= (interval if move["state"] == SUCCESS else MIN_STAY_SECONDS)
+            elif move["state"] == SUCCESS and age < MIN_STAY_SECONDS:
+                bounds = [each.split("-") for each in move["slot_ranges"].split()]
+                arrived |= combine_ranges([(int(first), int(last)) for first, last in bounds])
+        elapsed = max(now - earlier._read_clock(), WINDOW_SECONDS)
+        load = (self._read_processor_time() - earlier._read_processor_time()) / elapsed
+        max_memory = int(self.info["maxmemory"])
+        line = self.line
+        return MasterState(line.id, line.slots, arrived, may_export, load, used_memory, max_memory)
+
+    def _read_clock(self) -> float:
+        return int(self.info["server_time_usec"]) / 1e6
+
+    def _read_processor_time(self) -> float:
+        return float(self.info["used_cpu_user"]) + float(self.info["used_cpu_sys"])
+
+
+class Colocation:
+    """Watches the router's samples while there are any. ``moved_slots`` counts what it has moved."""
+
+    def __init__(
+        self,
+        dispatcher: Dispatcher,
+        discovery: Discovery,
+        affinity: Affinity,
+        start: Callable[[Callable[[], Awaitable[None]]], None],
+    ) -> None:
+        self.moved_slots = 0
+        self._dispatcher = dispatcher
+        self._discovery = discovery
+        self._affinity = affinity
+        self._start = start
+        self._config = dispatcher.engine.config
+        self._log = dispatcher.engine.log
+        self._is_running = False
+        self._has_warned = False
+        # A group that has been colocated is no longer sampled, but must not be split for another.
+        self._colocated: deque[SlotGroup] = deque(maxlen=MAX_REMEMBERED_GROUPS)
+
+    def tick(self) -> None:
+        """Start watching if requests have begun to cross shards."""
+        if self._affinity.samples and not self._is_running:
+            self._is_running = True
+            self._start(self._watch)
+
+    async def _watch(self) -> None:
+        earlier: dict[UpstreamNode, _Report] = {}
+        pause = skipped = 0  # in windows
+        try:
+            while True:
+                await trio.sleep(WINDOW_SECONDS)
+                is_idle = not self._affinity.samples
+                groups = self._find_split_groups()
+                if is_idle:
+                    return
+                skipped += 1
+                if not groups or skipped <= pause:
+                    earlier = {}
+                    continue
+                try:
+                    reports = await self._survey()
+                    if not earlier:
+                        earlier = reports
+                        continue
+                    has_moved = await self._move_any(groups, earlier, reports)
+                except (Unreachable, ErrorReply) as error:
+                    self._note_failure(error)
+                    has_moved = False
+                pause = 0 if has_moved else min(2 * pause + 1, MAX_PAUSE_WINDOWS)
+                earlier, skipped = {}, 0
+        finally:
+            self._is_running = False
+
+    def _find_split_groups(self) -> list[SlotGroup]:
+        """End a window, and return the groups that are on several shards."""
+        groups = self._affinity.end_window(self._config.integer("router-colocation-threshold"))
+        if not self._config.boolean("router-colocation"):
+            return []
+        owners = self._dispatcher.owners
+        related = [*groups, *self._colocated]
+        split = [
+            extend_group(group, related)
+            for group in groups
+            if len(group) <= MAX_GROUP_SLOTS and len({owners[slot] for slot in group}) > 1
+        ]
+        return list(dict.fromkeys(split))[:MAX_CANDIDATES]
+
+    async def _call(self, node: UpstreamNode, *words: str) -> Reply:
+        return raise_if_error(await self._discovery.find_probe(node).call(words))
+
+    async def _survey(self) -> dict[UpstreamNode, _Report]:
+        """Ask all masters. Raises Unreachable and ErrorReply."""
+        reports: dict[UpstreamNode, _Report] = {}
+        for _, node in self._dispatcher.masters():
+            view, _, _ = await self._discovery.find_probe(node).refresh()
+            info = await self._call(node, "INFO", "server", "memory", "cpu", "replication")
+            moves = await self._call(node, "CLUSTER", "GETSLOTMIGRATIONS")
+            reports[node] = _Report(view.own, parse_info(info), [*map(parse_pairs, moves)])
+        return reports
+
+    async def _move_any(
+        self,
+        groups: list[SlotGroup],
+        earlier: dict[UpstreamNode, _Report],
+        reports: dict[UpstreamNode, _Report],
+    ) -> bool:
+        """Begin to move the first group that may move, and return whether there is one."""
+        if not all(report.is_settled(earlier.get(node)) for node, report in reports.items()):
+            return False
+        masters = {node: report.summarize(earlier[node]) for node, report in reports.items()}
+        if sum(master.slots.bit_count() for master in masters.values()) != SLOTS:
+            self._discovery.refresh_soon()  # the router does not know all masters
+            return False
+        for group in groups:
+            held = {
+                node: slots
+                for node, master in masters.items()
+                if (slots := [slot for slot in sorted(group) if master.slots >> slot & 1])
+            }
+            sizes: dict[int, int] = {}
+            for node, slots in held.items():
+                reply = await self._call(node, "CLUSTER", "SLOT_MEMORY", *map(str, slots))
+                sizes |= zip(slots, reply, strict=True)
+            target = choose_target(sizes, list(masters.values()))
+            if target is not None:
+                for node, slots in held.items():
+                    if masters[node] is not target:
+                        await self._move(node, slots, target.node_id)
+                self._colocated.append(group)
+                return True
+        return False
+
+    async def _move(self, source: UpstreamNode, slots: list[int], target_id: str) -> None:
+        bounds = [str(slot) for slot in slots for _ in ("first", "last")]
+        await self._call(source, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *bounds, "NODE", target_id)
+        self.moved_slots += len(slots)
+        self._log.notice(
+            f"Moving the slots {', '.join(map(str, slots))} from {source} to node {target_id}, "
+            "because requests keep using them with its slots (router-colocation)"
+        )
+
+    def _note_failure(self, error: Exception) -> None:
+        """Warn once about a missing right. Other failures pass, or are reported elsewhere."""
+        if isinstance(error, ErrorReply) and error.code == "NOPERM" and not self._has_warned:
+            self._has_warned = True
+            self._log.warning(
+                f"Hot slots cannot be moved to one shard: {error.text}. Give the router's user "
+                "that right, or set `router-colocation no`."
+            )

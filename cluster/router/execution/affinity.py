@@ -1,0 +1,74 @@
+"""Finds the hot slots that transactions keep using together, from a sample of the requests."""
+
+from __future__ import annotations
+
+from typing import Final
+
+MAX_GROUP_SLOTS: Final = 32
+MIN_SAMPLES: Final = 2  # of a slot in one window. At a high rate, a single one may be chance
+
+SlotGroup = frozenset[int]
+
+
+class Affinity:
+    """The sampled requests of the current window that have used several shards.
+
+    A slot is *hot* if enough requests have used it in this window and in the one before. So the
+    slot of a job's key, which is busy for a moment, is not.
+
+    >>> affinity = Affinity()
+    >>> for window in range(2):
+    ...     for job in range(3):
+    ...         affinity.add({1, 2, 100 + 10 * window + job}, 10)
+    ...     print([sorted(group) for group in affinity.end_window(30)])
+    []
+    [[1, 2]]
+    """
+
+    def __init__(self) -> None:
+        self.samples: list[tuple[set[int], int]] = []
+        self._busy: set[int] = set()  # the slots that enough requests used in the last window
+
+    def add(self, slots: set[int], weight: int) -> None:
+        """Record the slots of a sample that stands for ``weight`` requests."""
+        if len(slots) <= 2 * MAX_GROUP_SLOTS:
+            self.samples.append((slots, weight))
+
+    def end_window(self, min_requests: int) -> list[SlotGroup]:
+        """Return the groups of hot slots that at least so many requests have used together.
+
+        The most frequent group comes first. Requests that use more cold slots than hot ones are
+        ignored, because they would span the shards anyway.
+        """
+        samples, self.samples = self.samples, []
+        counts: dict[int, int] = {}
+        requests: dict[int, int] = {}
+        for slots, weight in samples:
+            for slot in slots:
+                counts[slot] = counts.get(slot, 0) + 1
+                requests[slot] = requests.get(slot, 0) + weight
+        busy = {s for s in counts if counts[s] >= MIN_SAMPLES and requests[s] >= min_requests}
+        hot = busy & self._busy
+        self._busy = busy
+        groups: dict[SlotGroup, int] = {}
+        for slots, weight in samples:
+            group = frozenset(slots & hot)
+            if len(group) > 1 and 2 * len(group) >= len(slots):
+                groups[group] = groups.get(group, 0) + weight
+        frequent = [group for group in groups if groups[group] >= min_requests]
+        return sorted(frequent, key=groups.__getitem__, reverse=True)
+
+
+def extend_group(group: SlotGroup, others: list[SlotGroup]) -> SlotGroup:
+    """Return a group with all that overlap it, directly or not, as far as its size allows.
+
+    >>> sorted(extend_group(frozenset({1, 2}), [frozenset({3, 4}), frozenset({2, 3})]))
+    [1, 2, 3, 4]
+    """
+    size = 0
+    while len(group) > size:
+        size = len(group)
+        for other in others:
+            if not group.isdisjoint(other) and len(group | other) <= MAX_GROUP_SLOTS:
+                group |= other
+    return group
