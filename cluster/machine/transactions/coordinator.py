@@ -295,9 +295,9 @@ class Coordinator(Execution):
             yield from self._exchange(shards, messages)
 
     def _try_to_fix_time(self) -> None:
-        """Fix the time, so that steps can see data, unless several shards still lack locks."""
+        """Fix the time, so that steps can see data, unless several shards lack their first locks."""
         if not self._is_time_fixed:
-            if not any(shard.missing for shard in self.shards.values()):
+            if self._time or not any(shard.missing for shard in self.shards.values()):
                 self._is_time_fixed = True
             elif len(self.shards) == 1:
                 self._is_time_fixed = True

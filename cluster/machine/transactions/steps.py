@@ -233,6 +233,13 @@ class Execution(ABC):
         if any(step.is_awaited for step in self.deferred):
             yield from self.run_deferred()
 
+    def stop_awaiting(self) -> None:
+        """Note that a script goes on without the replies to the steps that it has deferred."""
+        for step in reversed(self.deferred):
+            if not step.is_awaited:
+                return
+            step.is_awaited = False
+
     def send_afterwards(self, step: Step) -> None:
         """Send a command that uses no data as an ordinary request, after the commit."""
         self._afterwards.append(step)

@@ -207,7 +207,9 @@ class Colocation:
 
     async def _move(self, source: UpstreamNode, slots: list[int], target_id: str) -> None:
         bounds = [str(slot) for slot in slots for _ in ("first", "last")]
-        await self._call(source, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *bounds, "NODE", target_id)
+        await self._call(
+            source, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *bounds, "NODE", target_id
+        )
         self.moved_slots += len(slots)
         self._log.notice(
             f"Moving the slots {', '.join(map(str, slots))} from {source} to node {target_id}, "

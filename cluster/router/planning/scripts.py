@@ -23,13 +23,7 @@ from sentrio.cluster.router.encoded import read_items, read_number, read_text
 from sentrio.cluster.router.planning.broadcasts import Broadcasts
 from sentrio.cluster.router.planning.planner import FLUSHES, Planner, find_positions, lock_keys
 from sentrio.cluster.router.planning.script_runner import DENIED, Call, ScriptRunner, make_digest
-from sentrio.cluster.router.planning.speculation import (
-    MAX_UNSENT_CALLS,
-    CallSite,
-    Mispredicted,
-    SiteKey,
-    Speculation,
-)
+from sentrio.cluster.router.planning.speculation import CallSite, Mispredicted, SiteKey, Speculation
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.node.engine.arguments import script_key_count
 from sentrio.node.engine.command import PUBSUB, READONLY, WRITE, Command
@@ -46,6 +40,7 @@ if TYPE_CHECKING:
 
 MAX_RUNNING: Final = 64  # scripts at once, each with an interpreter
 MAX_IDLE_RUNNERS: Final = 16
+MAX_UNSENT_STEPS: Final = 256  # then a script waits for its replies, even if they are predictable
 MAX_HELD_LINES: Final = 100  # of the log, while a run may still be replayed
 REPLAYED_CALLS_PER_SLICE: Final = 1_024  # then the router does other work
 # Limits of the texts for EVALSHA. The nodes have them, too.
@@ -218,7 +213,8 @@ class ScriptPlans:
         while True:
             if speculation is not None:
                 # A script that computes for long may be in a loop because of a wrong prediction.
-                is_last = call is None or len(runner.held_lines or ()) > MAX_HELD_LINES
+                is_busy = call is None and runner.run is not None
+                is_last = is_busy or len(runner.held_lines or ()) > MAX_HELD_LINES
                 if is_last or not _may_run_ahead(call) or speculation.is_due():
                     call = yield from _verify(execution, runner, run, call, speculation, protocol)
                     if is_last or call is None or speculation.is_exhausted():
@@ -273,13 +269,13 @@ class ScriptPlans:
             return reply
         try:
             finish = yield from self.planner.plan(execution, command, argv)
-            if reply and speculation.unsent < MAX_UNSENT_CALLS:
+            if reply and len(execution.deferred) < MAX_UNSENT_STEPS:
+                execution.stop_awaiting()
                 speculation.end_call(recorded, reply, finish)
             else:
                 yield from execution.run_awaited()
                 reply = finish()
                 speculation.end_call(recorded, reply, None)
-                speculation.unsent = 0
         except StepRefused:
             raise Mispredicted from None  # only a run that waits can tell which call is refused
         if command.flags & WRITE:
@@ -373,6 +369,7 @@ def _verify(
     _check_stop(execution, runner, run)
     if not speculation.compare():
         return call
+    had_ended = runner.run is None
     runner.abandon()
     run.stop = b""
     runner.held_lines = []
@@ -387,8 +384,11 @@ def _verify(
             _check_stop(execution, runner, run)
             call = runner.resume(b"")
         if call is None or not recorded.matches(call[1], call[2], runner.client.protocol):
-            raise speculation.blame(at)
+            speculation.blame(at)
+            raise Mispredicted
         call = runner.resume(recorded.reply)
+    if had_ended and call is not None:
+        speculation.blame(len(speculation.calls))  # nothing is lost, but the replay was avoidable
     return call
 
 

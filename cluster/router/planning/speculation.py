@@ -19,7 +19,7 @@ from sentrio.node.protocol.replies import ERROR
 
 MAX_SITES: Final = 4_096  # of all scripts
 MAX_PREDICTION_BYTES: Final = 2_048
-MAX_UNSENT_CALLS: Final = 256  # of one run
+FIRST_VERIFICATION: Final = 256  # the calls after which a long run is verified
 MAX_RECORD_BYTES: Final = 8 * 1024 * 1024  # of the calls and replies that a run keeps for replays
 CALL_BYTES: Final = 256  # the memory of a recorded call, besides its words and its reply
 # After a reply has misled a script, this many calls at its site wait for their replies. A reply
@@ -82,7 +82,6 @@ class Speculation:
 
     __slots__ = (
         "calls",
-        "unsent",
         "_sites",
         "_script",
         "_user",
@@ -95,7 +94,6 @@ class Speculation:
 
     def __init__(self, sites: dict[SiteKey, CallSite], script: bytes, user: bytes) -> None:
         self.calls: list[RecordedCall] = []
-        self.unsent = 0  # predicted calls since the last round trip
         self._sites = sites
         self._script = script
         self._user = user
@@ -127,7 +125,6 @@ class Speculation:
         if finish is None:
             call.site.observe(reply)
         else:
-            self.unsent += 1
             self._has_predictions = True
         self._size += CALL_BYTES + len(reply)
         for word in call.argv:
@@ -142,12 +139,12 @@ class Speculation:
 
         That happens whenever the number of calls has doubled, so all replays take linear time.
         """
-        limit = max(2 * self._verified, MAX_UNSENT_CALLS)
+        limit = max(2 * self._verified, FIRST_VERIFICATION)
         return len(self.calls) >= limit or self._size > MAX_RECORD_BYTES
 
     def is_exhausted(self) -> bool:
         """Return whether further predictions would take too much memory, or too many replays."""
-        is_slow = self._replayed > 2 * len(self.calls) + MAX_UNSENT_CALLS
+        is_slow = self._replayed > 2 * len(self.calls) + FIRST_VERIFICATION
         return is_slow or self._size > MAX_RECORD_BYTES
 
     def compare(self) -> bool:
@@ -164,12 +161,11 @@ class Speculation:
                 call.finish = None
         self._verified = len(self.calls)
         self._has_predictions = False
-        self.unsent = 0
         self._replayed += len(self.calls) if needs_replay else 0
         return needs_replay
 
-    def blame(self, position: int) -> Mispredicted:
-        """Return the exception for a replay that has not made the call at this position.
+    def blame(self, position: int) -> None:
+        """Note that a replay has done something else than the earlier run at this position.
 
         The last wrong prediction before it is the most likely cause. If it is innocent, a later run
         finds the next one.
@@ -177,5 +173,4 @@ class Speculation:
         for call in reversed(self.calls[:position]):
             if call.was_wrong:
                 call.site.penalty = PENALTY
-                break
-        return Mispredicted()
+                return
