@@ -31,11 +31,11 @@ local queue = redis.call('LPOP', KEYS[1])
 redis.call('PUBLISH', 'news', queue)
 return redis.call('RPUSH', queue, 'job')
 """
-# Writes both keys, and then reads the second one ARGV[1] times.
+# Writes both keys, and then takes ARGV[1] round trips: no call without keys is predicted.
 LINGER: Final = """
 redis.call('RPUSH', KEYS[1], 'new')
 redis.call('SET', KEYS[2], 'new')
-for _ = 1, ARGV[1] do redis.call('EXISTS', KEYS[2]) end
+for _ = 1, ARGV[1] / 2 do redis.call('PING') end
 return redis.call('LRANGE', KEYS[1], -2, -1)
 """
 
@@ -250,7 +250,7 @@ def test_a_key_that_expires_before_its_late_lock_restarts_the_script() -> None:
         await client.pipeline([("MULTI",), *sets, ("EXEC",)])
         script = """
             local first = redis.call('EXISTS', KEYS[1])
-            for _ = 1, 1000 do redis.call('EXISTS', KEYS[1], KEYS[2]) end
+            for _ = 1, 1000 do redis.call('PING') end
             return {first, redis.call('EXISTS', '{b}')}
         """
         assert await client.call("EVAL", script, 2, "{a}", "{c}") == [0, 0]

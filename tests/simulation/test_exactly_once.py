@@ -43,13 +43,13 @@ MIXED: Final[Pipeline] = [
 class Scene:
     """A router in front of two shards. ``KEY`` belongs to ``master``."""
 
-    def __init__(self, cluster: TwoShards) -> None:
+    def __init__(self, cluster: TwoShards, *router_lines: str) -> None:
         assert isinstance(cluster.platform, Simulation)
         self.simulation = cluster.platform
         self.cluster = cluster
         self.master, self.replica = cluster.first
         seeds = ",".join(f"{node.host}:{cluster.platform.port}" for node in cluster.nodes)
-        self.router = cluster.create("router", "router", [f"cluster {seeds}"])
+        self.router = cluster.create("router", "router", [f"cluster {seeds}", *router_lines])
 
     def connect(self, server: Process | None = None) -> closing[AsyncConnection]:
         platform = self.cluster.platform
@@ -83,11 +83,15 @@ class Scene:
         raise AssertionError("unreachable")
 
 
-def play(scenario: Callable[[Scene, AsyncConnection], Awaitable[None]], *lines: str) -> None:
+def play(
+    scenario: Callable[[Scene, AsyncConnection], Awaitable[None]],
+    *lines: str,
+    router_line: str = "router-colocation no",
+) -> None:
     """Run a scenario with a client whose connections to the master are open."""
 
     async def prepare(cluster: TwoShards) -> None:
-        scene = Scene(cluster)
+        scene = Scene(cluster, router_line)
         scene.router.start()
         await cluster.order(scene.router, "DEL", KEY)
         with scene.connect() as client:

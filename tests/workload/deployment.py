@@ -75,7 +75,8 @@ class Deployment(ABC):
         self.helpers: list[Process] = []
         self.router: Process | None = None
         self.routers: list[Process] = []  # that one, and any others
-        self.router_lines: list[str] = []
+        # Most faults aim at the shard of a tag, so its slot must stay there.
+        self.router_lines = ["router-colocation no"]
         self.sentinels: list[Process] = []
         self.reports: dict[Process, dict[str, str]] = {}
         self._node_numbers = itertools.count(1)

@@ -260,7 +260,10 @@ class BackupWorkload(SyncWorkload):
 
 
 class KillWorkload(SyncWorkload):
-    """One run in which masters are killed, and all clients use the router. None may notice."""
+    """One run in which masters are killed, and all clients use the router. None may notice.
+
+    With odd seeds, the routers also move the shop's slots together.
+    """
 
     faults: ClassVar[dict[str, Fault]] = {"kill masters": kill_masters}
     think_seconds = 0.02
@@ -273,6 +276,8 @@ class KillWorkload(SyncWorkload):
         # Each of these could demand an error.
         deployment.min_sync_replicas = deployment.min_replicas = 0
         deployment.node_lines += ["min-replicas-to-write 0", "busy-reply-threshold 5000"]
+        if seed % 2:
+            deployment.router_lines = ["router-colocation-threshold 1"]
         super().__init__(deployment)
 
     def _draw_plan(self) -> list[list[str]]:

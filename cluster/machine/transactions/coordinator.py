@@ -295,7 +295,7 @@ class Coordinator(Execution):
             yield from self._exchange(shards, messages)
 
     def _try_to_fix_time(self) -> None:
-        """Fix the time, so that steps can see data, unless several shards lack their first locks."""
+        """Fix the time, so that steps can see data, unless several shards have no locks yet."""
         if not self._is_time_fixed:
             if self._time or not any(shard.missing for shard in self.shards.values()):
                 self._is_time_fixed = True

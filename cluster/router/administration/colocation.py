@@ -91,7 +91,7 @@ class _Report:
 
 
 class Colocation:
-    """Watches the router's samples while there are any. ``moved_slots`` counts what it has moved."""
+    """Watches the router's samples while there are any. ``moved_slots`` counts its moves."""
 
     def __init__(
         self,

@@ -6,12 +6,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from sentrio.node.protocol.slots import SLOTS
-
 MAX_MOVED_BYTES: Final = 256 << 20  # for one group
 SMALL_BYTES: Final = 16 << 20  # a move of less data counts as free, and needs no balance of memory
-# How far a target may be above the masters' mean afterwards.
-MAX_SLOT_RATIO: Final = 1.05
+MAX_SLOT_RATIO: Final = 1.05  # of the target's slots afterwards to those of a source before
+# How far a target may be above the masters' mean.
 MAX_MEMORY_RATIO: Final = 1.25
 MAX_LOAD_RATIO: Final = 1.5
 HIGH_LOAD: Final = 0.7  # of a core. Below it, an imbalance does no harm
@@ -58,25 +56,25 @@ def choose_target(sizes: Mapping[int, int], masters: Sequence[MasterState]) -> M
 
     for target in sorted(owners, key=rank) if len(owners) > 1 else ():
         sources = [master for master in owners if master is not target]
-        if all(_may_give(source, group) for source in sources):
-            if _has_room(target, group, count_missing_bytes(target), masters):
+        if all(_may_give(source, group, target) for source in sources):
+            if _has_room(target, count_missing_bytes(target), masters):
                 return target
     return None
 
 
-def _may_give(source: MasterState, group: int) -> bool:
+def _may_give(source: MasterState, group: int, target: MasterState) -> bool:
     has_newcomer = source.arrived & source.slots & group != 0
     keeps_a_slot = source.slots & ~group != 0  # or the master would become a replica
-    return source.may_export and keeps_a_slot and not has_newcomer
+    is_balanced = (target.slots | group).bit_count() <= MAX_SLOT_RATIO * source.slots.bit_count()
+    return source.may_export and keeps_a_slot and is_balanced and not has_newcomer
 
 
-def _has_room(target: MasterState, group: int, size: int, masters: Sequence[MasterState]) -> bool:
+def _has_room(target: MasterState, size: int, masters: Sequence[MasterState]) -> bool:
     memory = target.used_memory + size
     mean_memory = sum(master.used_memory for master in masters) / len(masters)
     mean_load = sum(master.load for master in masters) / len(masters)
     return (
         size <= MAX_MOVED_BYTES
-        and (target.slots | group).bit_count() <= MAX_SLOT_RATIO * SLOTS / len(masters)
         and (size < SMALL_BYTES or memory <= MAX_MEMORY_RATIO * mean_memory)
         and (not target.max_memory or memory <= MAX_MEMORY_SHARE * target.max_memory)
         and target.load <= max(HIGH_LOAD, MAX_LOAD_RATIO * mean_load)

@@ -1,0 +1,68 @@
+"""The choice of a master for a group of hot slots, and its limits."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any, Final
+
+import pytest
+
+from sentrio.cluster.router.administration.placement import MasterState, choose_target
+from sentrio.cluster.router.execution.affinity import MAX_GROUP_SLOTS, Affinity, extend_group
+
+MB: Final = 1 << 20
+THOUSAND: Final = (1 << 1000) - 1
+# Slots 0 and 1 are at a, and slot 1000 is at b.
+SMALL: Final = {0: 100, 1: 100, 1000: 100}
+
+
+def choose(sizes: dict[int, int], **changes: dict[str, Any]) -> str | None:
+    masters = [
+        MasterState(name, THOUSAND << 1000 * at, 0, True, 0.1, 1000 * MB, 0)
+        for at, name in enumerate("abc")
+    ]
+    target = choose_target(sizes, [replace(m, **changes.get(m.node_id, {})) for m in masters])
+    return target and target.node_id
+
+
+def test_the_least_data_moves_and_then_the_fewest_slots() -> None:
+    assert choose(SMALL) == "a"
+    assert choose(SMALL | {1000: 100 * MB}) == "b"
+    assert choose({0: 100, 1: 100}) is None
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"a": {"load": 0.9}},
+        {"a": {"max_memory": 1050 * MB}},
+        {"a": {"slots": THOUSAND | 0xFFFFFFFFFFFFFFFF << 3000}},
+        {"b": {"arrived": 1 << 1000}},
+        {"b": {"may_export": False}},
+        {"b": {"slots": 1 << 1000}},
+    ],
+    ids=["load", "maxmemory", "slots", "newcomer", "recent fork", "last slot"],
+)
+def test_a_limit_reverses_the_move(changes: dict[str, dict[str, Any]]) -> None:
+    assert choose(SMALL, **changes) == "b"
+
+
+def test_nothing_moves_if_every_direction_exceeds_a_limit() -> None:
+    assert choose({0: 300 * MB, 1000: 300 * MB}) is None
+    assert choose(SMALL, a={"arrived": 1}, b={"arrived": 1 << 1000}) is None
+    large = {"used_memory": 2000 * MB}
+    assert choose({0: 20 * MB, 1000: 20 * MB}, a=large, b=large, c={"used_memory": 0}) is None
+
+
+def test_requests_with_mostly_cold_slots_form_no_group() -> None:
+    affinity = Affinity()
+    for window in range(3):
+        for request in range(10):
+            first = 100 + 100 * window + 3 * request
+            affinity.add({1, 2, first, first + 1, first + 2}, 10)
+        assert affinity.end_window(20) == []
+
+
+def test_a_group_does_not_grow_beyond_the_limit() -> None:
+    chain = [frozenset((slot, slot + 1)) for slot in range(100)]
+    assert len(extend_group(chain[0], chain)) == MAX_GROUP_SLOTS
