@@ -21,6 +21,7 @@ PACKAGES: Final = {
     "nutcracker": "nutcracker",
     "redis-benchmark": "redis-tools",
     "redis-cli": "redis-tools",
+    "sidekiq": "ruby-sidekiq",
 }
 
 Commands = tuple[list[str], list[str]]

@@ -21,7 +21,7 @@ from tests.applications.programs import Programs
 from tests.installation import ROOT
 
 TIMEOUT_SECONDS: Final = 300.0
-BULLMQ_JOBS_FACTOR: Final = 5  # it is so much faster that its runs would be too short
+FAST_JOBS_FACTOR: Final = 5  # BullMQ and Sidekiq are so fast that their runs would be too short
 
 
 def _format_url(port: int) -> str:
@@ -36,7 +36,7 @@ def _measure_rate(complete: Callable[[int], None], jobs: int) -> float:
 
 
 def run_bullmq(queue: str, port: int, jobs: int, programs: Programs) -> float:
-    jobs *= BULLMQ_JOBS_FACTOR
+    jobs *= FAST_JOBS_FACTOR
     packages = install_packages(ROOT / ".pytest_cache" / "d" / "applications")
     words = [os.fspath(Path(__file__).with_name("bullmq.js")), str(port), queue, str(jobs)]
     program = programs.start("node", *words, NODE_PATH=os.fspath(packages))
@@ -86,11 +86,21 @@ def run_rq(port: int, jobs: int, programs: Programs) -> float:
     return _measure_rate(complete, jobs)
 
 
+def run_sidekiq(port: int, jobs: int, programs: Programs) -> float:
+    jobs *= FAST_JOBS_FACTOR
+    script = os.fspath(Path(__file__).with_name("sidekiq_app.rb"))
+    programs.start("sidekiq", "--require", script, REDIS_URL=_format_url(port))
+    producer = programs.start("ruby", script, str(jobs), REDIS_URL=_format_url(port))
+    producer.wait(TIMEOUT_SECONDS)
+    return jobs / float(producer.output.split()[-1])
+
+
 APPLICATIONS: Final[dict[str, Callable[[int, int, Programs], float]]] = {
     "BullMQ": partial(run_bullmq, "numbers"),
     "BullMQ with a hash tag": partial(run_bullmq, "{numbers}"),
     "Celery": run_celery,
     "Dramatiq": run_dramatiq,
     "RQ": run_rq,
+    "Sidekiq": run_sidekiq,
 }
 """Each takes a server's port, a number of jobs, and the programs to add its own to."""

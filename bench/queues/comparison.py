@@ -31,14 +31,14 @@ MIN_RATIO_OF_UNTAGGED_BULLMQ: Final = 0.15  # with several shards, where each sc
 @benchmark(
     selection_option("--applications", [*APPLICATIONS], [*APPLICATIONS], len(APPLICATIONS)),
     SHARDS_OPTION,
-    count_option("--jobs", 1_000, 10, "Jobs in each round. BullMQ gets five times as many."),
+    count_option("--jobs", 1_000, 10, "Jobs per round, times five for BullMQ and Sidekiq."),
     rounds_option(3),
-    needs=["node", "npm"],
+    needs=["node", "npm", "sidekiq"],
 )
 def run(
     servers: Servers, applications: list[str], shards: list[int], jobs: int, rounds: int
 ) -> Iterator[Table]:
-    """Jobs per second of BullMQ, Celery, Dramatiq and RQ on `sentrio up`, compared with one Redis.
+    """Jobs per second of BullMQ, Celery, Dramatiq, RQ and Sidekiq on `sentrio up` and one Redis.
 
     The servers are those of `cost`, and the libraries have their default settings and a plain URL.
     One BullMQ worker runs 16 jobs at a time, from a backlog. For the others, the time runs from the

@@ -1,0 +1,29 @@
+# A Sidekiq application with default settings, whose server is at REDIS_URL.
+# `ruby sidekiq_app.rb JOBS` enqueues jobs, and prints in how many seconds a worker completes them.
+
+require "sidekiq"
+
+class CountJob
+  include Sidekiq::Worker
+
+  COMPLETED = Thread::Queue.new
+
+  # Only the last job reports to the server, so that the others cost it what Sidekiq itself does.
+  def perform(total)
+    COMPLETED << true
+    Sidekiq.redis { |redis| redis.rpush("completed:#{total}", 1) } if COMPLETED.size == total
+  end
+end
+
+def complete(count, total)
+  count.times { CountJob.perform_async(total) }
+  Sidekiq.redis { |redis| redis.blpop("completed:#{total}") }
+end
+
+unless Sidekiq.server?
+  jobs = Integer(ARGV.fetch(0))
+  complete(1, 1) # waits for the worker to start
+  began = Process.clock_gettime(Process::CLOCK_MONOTONIC)
+  complete(jobs, jobs + 1)
+  puts Process.clock_gettime(Process::CLOCK_MONOTONIC) - began
+end
