@@ -3,6 +3,8 @@
 
 require "sidekiq"
 
+Redis.silence_deprecations = true # Debian's versions would print a warning for each job
+
 class CountJob
   include Sidekiq::Worker
 
