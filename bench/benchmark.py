@@ -62,6 +62,12 @@ def count_option(flag: str, default: int, quick: int, text: str) -> SizeOption:
     return SizeOption(flag, default, quick, text, type=click.IntRange(1), metavar="N")
 
 
+def warm_up_option(default: float) -> SizeOption:
+    """Return `--warm-up`, which is skipped under `--quick`."""
+    text = "Seconds of load before each measurement."
+    return SizeOption("--warm-up", default, 0.0, text, type=click.FloatRange(0, 5), metavar="S")
+
+
 def rounds_option(default: int) -> SizeOption:
     """Return `--rounds`."""
     return count_option("--rounds", default, 1, "How often to repeat each measurement.")

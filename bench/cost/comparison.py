@@ -12,15 +12,13 @@ from contextlib import ExitStack
 from dataclasses import replace
 from typing import Final
 
-import click
-
 from bench.benchmark import (
-    SizeOption,
     benchmark,
     count_option,
     list_option,
     report_progress,
     seconds_option,
+    warm_up_option,
 )
 from bench.cost.catalogue import OPERATIONS, list_small_changes
 from bench.cost.deployments import ROLES, SHARDS_OPTION, Deployment, start_redis, start_sentrio
@@ -105,14 +103,7 @@ class Trial:
         metavar="WORDS",
     ),
     seconds_option(2.0, "How long each side is measured at each operation."),
-    SizeOption(
-        "--warm-up",
-        1.0,
-        0.0,
-        "Seconds of load before that.",
-        type=click.FloatRange(0, 5),
-        metavar="S",
-    ),
+    warm_up_option(4.5),
     count_option("--elements", 1_000_000, 1_000, "Size of the large keys in the `by size` rows."),
 )
 def run(

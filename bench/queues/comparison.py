@@ -14,6 +14,7 @@ from bench.benchmark import (
     report_progress,
     rounds_option,
     selection_option,
+    warm_up_option,
 )
 from bench.cost.deployments import SHARDS_OPTION, Deployment, start_redis, start_sentrio
 from bench.load import must
@@ -33,17 +34,24 @@ MIN_RATIO_OF_UNTAGGED_BULLMQ: Final = 0.15  # with several shards, where each sc
     SHARDS_OPTION,
     count_option("--jobs", 1_000, 10, "Jobs per round, times five for BullMQ and Sidekiq."),
     rounds_option(3),
+    warm_up_option(4.5),
     needs=["node", "npm", "sidekiq"],
 )
 def run(
-    servers: Servers, applications: list[str], shards: list[int], jobs: int, rounds: int
+    servers: Servers,
+    applications: list[str],
+    shards: list[int],
+    jobs: int,
+    rounds: int,
+    warm_up: float,
 ) -> Iterator[Table]:
     """Jobs per second of BullMQ, Celery, Dramatiq, RQ and Sidekiq on `sentrio up` and one Redis.
 
     The servers are those of `cost`, and the libraries have their default settings and a plain URL.
     One BullMQ worker runs 16 jobs at a time, from a backlog. For the others, the time runs from the
     first job that one producer enqueues to the last that one worker process completes. Producers,
-    workers and servers share the machine's cores. Figures are medians.
+    workers and servers share the machine's cores. Figures are medians, each after a warm-up in
+    which the router may move hot slots together.
     """
 
     def measure(name: str, side: Deployment) -> float:
@@ -51,7 +59,7 @@ def run(
             must(client("FLUSHALL"))
         programs = Programs()
         try:
-            return APPLICATIONS[name](side.address[1], jobs, programs)
+            return APPLICATIONS[name](side.address[1], jobs, warm_up, programs)
         finally:
             with redirect_stdout(io.StringIO()):  # it prints their logs
                 programs.kill()

@@ -1,5 +1,6 @@
 # A Sidekiq application with default settings, whose server is at REDIS_URL.
-# `ruby sidekiq_app.rb JOBS` enqueues jobs, and prints in how many seconds a worker completes them.
+# `ruby sidekiq_app.rb JOBS WARM_UP` enqueues jobs, and prints in how many seconds a worker
+# completes them. WARM_UP is in seconds.
 
 require "sidekiq"
 
@@ -22,10 +23,16 @@ def complete(count, total)
   Sidekiq.redis { |redis| redis.blpop("completed:#{total}") }
 end
 
+def now
+  Process.clock_gettime(Process::CLOCK_MONOTONIC)
+end
+
 unless Sidekiq.server?
   jobs = Integer(ARGV.fetch(0))
-  complete(1, 1) # waits for the worker to start
-  began = Process.clock_gettime(Process::CLOCK_MONOTONIC)
-  complete(jobs, jobs + 1)
-  puts Process.clock_gettime(Process::CLOCK_MONOTONIC) - began
+  complete(1, total = 1) # waits for the worker to start
+  began = now
+  complete(100, total += 100) while now - began < Float(ARGV.fetch(1))
+  began = now
+  complete(jobs, total + jobs)
+  puts now - began
 end

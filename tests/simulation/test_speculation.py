@@ -172,7 +172,9 @@ def draw_statement(draw: random.Random, depth: int) -> str:
 @pytest.mark.parametrize("seed", range(3))
 def test_random_scripts_equal_those_on_one_node(seed: int) -> None:
     draw = random.Random(seed)
-    bodies = [" ".join(draw_statement(draw, 2) for _ in range(draw.randint(1, 6))) for _ in range(25)]
+    bodies = [
+        " ".join(draw_statement(draw, 2) for _ in range(draw.randint(1, 6))) for _ in range(25)
+    ]
     scripts = [f"local found, last = {{}}, false {body} return found" for body in bodies]
     spread = [f"{{{tag}}}spread{at}" for at, tag in enumerate("abcdba")]
     together = [f"{{b}}together{at}" for at in range(6)]

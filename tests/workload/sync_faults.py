@@ -36,6 +36,7 @@ MAX_FAILOVER_TIMEOUTS: Final = 3
 """For how many of the platform's timeouts a series attacks a master that is not replaced."""
 MAX_SHARD_SIZE: Final = 4
 INTERRUPTED_MOVES: Final = 4
+COLOCATION_SECONDS: Final = 6.0  # in which a router should begin to move hot slots
 KILLS: Final = 10
 ROUTER_KILLS: Final = 3
 MAX_LOCK_TIMEOUTS: Final = 2
@@ -167,6 +168,22 @@ async def kill_masters(round: Round) -> None:
         await trio.sleep(round.draw.uniform(0.5, 2) * POLL_SECONDS)
         master = await _wait_for_master(round, round.shard)
         await _replace_master(_crash_with_writes_in_flight, round.aim_at(master))
+
+
+async def kill_during_colocation(round: Round) -> None:
+    """Leave the cluster alone until a router moves hot slots, and then kill masters."""
+    cluster = round.deployment
+    assert isinstance(cluster, Cluster)
+
+    async def watch(source: Process) -> None:
+        await _wait_for_move(cluster, source)
+        nursery.cancel_scope.cancel()
+
+    with trio.move_on_after(COLOCATION_SECONDS):
+        async with trio.open_nursery() as nursery:
+            for master in cluster.masters:
+                nursery.start_soon(watch, master)
+    await kill_masters(round)
 
 
 async def _crash_with_writes_in_flight(round: Round) -> Repair:

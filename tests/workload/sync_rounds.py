@@ -32,7 +32,13 @@ from tests.workload.shop import Shop
 from tests.workload.shop_clients import ShopClient
 from tests.workload.sync_clients import GROUP, SyncClient
 from tests.workload.sync_deployment import SyncCluster, SyncDeployment, SyncMonitored
-from tests.workload.sync_faults import FAULTS, MAY_LEAVE_UNCONFIRMED, draw_faults, kill_masters
+from tests.workload.sync_faults import (
+    FAULTS,
+    MAY_LEAVE_UNCONFIRMED,
+    draw_faults,
+    kill_during_colocation,
+    kill_masters,
+)
 
 READ_INTERVAL_SECONDS: Final = 0.06  # the mean
 PERSISTENCE: Final = ("always", "always", "everysec", "everysec", "everysec", "snapshots", "none")
@@ -265,7 +271,10 @@ class KillWorkload(SyncWorkload):
     With odd seeds, the routers also move the shop's slots together.
     """
 
-    faults: ClassVar[dict[str, Fault]] = {"kill masters": kill_masters}
+    faults: ClassVar[dict[str, Fault]] = {
+        "kill masters": kill_masters,
+        "kill during colocation": kill_during_colocation,
+    }
     think_seconds = 0.02
     shop_timeouts = (MAX_DELAY_TIMEOUTS,)
 
@@ -276,12 +285,13 @@ class KillWorkload(SyncWorkload):
         # Each of these could demand an error.
         deployment.min_sync_replicas = deployment.min_replicas = 0
         deployment.node_lines += ["min-replicas-to-write 0", "busy-reply-threshold 5000"]
-        if seed % 2:
+        self._colocates = seed % 2 == 1
+        if self._colocates:
             deployment.router_lines = ["router-colocation-threshold 1"]
         super().__init__(deployment)
 
     def _draw_plan(self) -> list[list[str]]:
-        return [list(self.faults)]
+        return [["kill during colocation" if self._colocates else "kill masters"]]
 
     def _make_client(self, name: str, is_routed: bool, timeouts: float) -> SyncClient:
         return super()._make_client(name, is_routed or name.startswith("c"), MAX_DELAY_TIMEOUTS)
