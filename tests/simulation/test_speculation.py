@@ -181,7 +181,8 @@ def test_random_scripts_equal_those_on_one_node(seed: int) -> None:
 
     async def run(client: AsyncConnection, keys: list[str], runs: list[tuple[str, int]]) -> str:
         requests: list[list[Word]] = [["EVAL", script, 6, *keys, word] for script, word in runs]
-        requests += [["MGET", *keys[:3]], *(["LRANGE", key, 0, -1] for key in keys[3:])]
+        requests += [["MGET", *keys[:3]]]
+        requests += [["LRANGE", key, 0, -1] for key in keys[3:]]
         return repr(describe(await client.pipeline(requests)))
 
     def describe(reply: Reply) -> object:

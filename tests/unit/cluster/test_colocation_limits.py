@@ -22,7 +22,7 @@ def choose(sizes: dict[int, int], **changes: dict[str, Any]) -> str | None:
         for at, name in enumerate("abc")
     ]
     target = choose_target(sizes, [replace(m, **changes.get(m.node_id, {})) for m in masters])
-    return target and target.node_id
+    return None if target is None else target.node_id
 
 
 def test_the_least_data_moves_and_then_the_fewest_slots() -> None:
