@@ -7,6 +7,7 @@ file with its other state. `docs/internals/sync-replication.md` specifies the pr
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.config.syntax import decode as decode_text
@@ -65,6 +66,8 @@ class VoteCommands(Component):
         is_new_client = ctx.id not in self._runs
         acceptor.disconnect(self._runs.get(ctx.id, ""))
         self._runs[ctx.id] = request.report.run
+        if not driver.machine.admit_ballot(request, driver.now()):
+            request = replace(request, ballot=None, proposal=None)
         master = driver.state.masters.get(request.shard)
         response = acceptor.handle(request, driver.now(), None if master is None else master.run_id)
         driver.machine.process_vote(request.shard, driver.now(), is_new_client=is_new_client)

@@ -45,6 +45,7 @@ from random import Random
 from typing import Final, Literal
 
 from sentrio.node.protocol.pattern import matches
+from sentrio.node.replication.sync.machine.messages import VoteRequest
 from sentrio.node.protocol.resp import Reply
 from sentrio.sentinel.machine.backoff import FailoverBackoff
 from sentrio.sentinel.machine.clusters import ClusterMonitor
@@ -411,6 +412,11 @@ class SentinelMachine:
         """Process a hello that another sentinel has sent to this one by PUBLISH."""
         self._enter(now)
         self.hello.process(payload)
+
+    def admit_ballot(self, request: VoteRequest, now: int) -> bool:
+        """Return whether ``state.acceptor`` is to see the ballot of a node's request, if any."""
+        self._enter(now)
+        return self.records.admit_ballot(request)
 
     def process_vote(self, shard: str, now: int, *, is_new_client: bool = False) -> None:
         """Note that ``state.acceptor`` has handled a request of one of a shard's nodes.

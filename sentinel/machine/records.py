@@ -14,6 +14,10 @@ is the master.
 
 The one exception is a monitored master that is up and takes no part, as after Redis's sentinels
 have promoted a Redis replica. It may have any number of writes that the record knows nothing of.
+
+A master that nothing can reach may still reach the sentinels, as behind a firewall. Its members
+seem to lag, and once it has removed them, none can replace it. So a sentinel ignores the ballots of
+a master that does not answer its PING, until a failover has had its time. Paxos allows that.
 """
 
 from __future__ import annotations
@@ -28,6 +32,7 @@ from sentrio.sentinel.machine.in_sync import (
     is_async,
     is_current_master,
 )
+from sentrio.sentinel.machine.selection import select_replica
 from sentrio.sentinel.machine.state import (
     FAILOVER_IN_PROGRESS,
     S_DOWN,
@@ -38,10 +43,13 @@ from sentrio.sentinel.machine.state import (
 from sentrio.sentinel.machine.sync_status import LOADING, SyncStatus
 
 if TYPE_CHECKING:
+    from sentrio.node.replication.sync.machine.messages import VoteRequest
     from sentrio.sentinel.machine.machine import SentinelMachine
 
 REWRITE_DELAY_MS: Final = 500  # from a change of roles to CONFIG REWRITE
 SUCCESSOR_TIMEOUT_MS: Final = 1_000  # for a node whose promotion is recorded to report that
+PROBE_TIMEOUT_MS: Final = 250  # for a master that has sent a request to answer PING
+REPLACEMENT_TIMEOUT_MS: Final = 10_000  # from a master's SDOWN until its ballots count again
 
 
 class RecordFollower:
@@ -52,6 +60,33 @@ class RecordFollower:
         self._state = machine.state
 
     # Sources.
+
+    def admit_ballot(self, request: VoteRequest) -> bool:
+        """Return whether to vote on a node's request. If that is a master, send it PING."""
+        machine = self._machine
+        master = self._find_sender(request)
+        if master is None:
+            return True
+        link = master.link
+        if not link.ping_sent:
+            if link.commands_open and machine.now - link.last_ping > PROBE_TIMEOUT_MS:
+                machine.monitoring.ping(master)
+            return True
+        limit = machine.backoff.find_timeout(master) + REPLACEMENT_TIMEOUT_MS
+        if link.is_busy or not PROBE_TIMEOUT_MS < machine.now - link.ping_sent < limit:
+            return True
+        return select_replica(master, machine.timings, machine.now) is None
+
+    def _find_sender(self, request: VoteRequest) -> Master | None:
+        """Return the monitored master that has sent a request, if its set has other members."""
+        record = request.record
+        if record is None or len(record.members) < 2 or record.members[0].run != request.report.run:
+            return None
+        for master in self._state.masters.values():
+            status = master.sync
+            if status is not None and status.shard == record.shard and status.is_recorded_master:
+                return master if status.master_epoch == record.master_epoch else None
+        return None
 
     def process_vote(self, shard: str, *, is_new_client: bool) -> None:
         """React to a node's request, which the acceptor has handled."""

@@ -112,6 +112,9 @@ class Loopback:
     def cut(self, sources: Sequence[str], targets: Sequence[str]) -> None:
         self._proxy.cut(sources, targets)
 
+    def block_ports(self, host: str) -> None:
+        self._proxy.cut([host], clients=True)
+
     def heal(self) -> None:
         self._proxy.heal()
 

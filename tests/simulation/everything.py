@@ -143,6 +143,9 @@ class Simulation:
     def cut(self, sources: Sequence[str], targets: Sequence[str]) -> None:
         self._network.cut |= {(source, target) for source in sources for target in targets}
 
+    def block_ports(self, host: str) -> None:
+        self._network.firewalled.add(host)
+
     def set_latency(self, seconds: float) -> None:
         """Replace the network's latency, which the seed has chosen."""
         self._network.latency = seconds

@@ -8,7 +8,7 @@ State machines send whole messages over the same connections (:mod:`.hosts`).
 
 A host without power (``silent``) does not answer, and its peers are not informed. A path between
 two hosts may be cut in either direction, lose everything (its connections stay half open) or be
-slow.
+slow. A host's firewall may block the connections to it, but not those that it opens.
 
 What cannot be delivered is sent again after a pause. Each pause is longer than the last by the
 factor ``backoff``, which is 2 with TCP. So a connection that existed during a cut, or was opened
@@ -66,6 +66,7 @@ class End:
         self.host = host
         self.port = port
         self.peer: End = self
+        self.server = host  # the host to which the connection was opened
         self.ready: Action = _do_nothing
         self.established = False
         self.closed = False
@@ -261,6 +262,7 @@ class Network:
         self.latency = 0.002
         self.backoff = 1.0
         self.cut: set[Route] = set()  # nothing gets through
+        self.firewalled: set[str] = set()  # nothing gets through on connections to these hosts
         # What is sent is lost, and so is everything that follows it on the same connection.
         self.losing: set[Route] = set()
         self.latencies: dict[Route, float] = {}  # where they differ from `latency`
@@ -285,6 +287,7 @@ class Network:
         self._next_port += 1
         near = End(self, source, self._next_port, self.window)
         far = End(self, host, port, self.window)
+        near.server = host
         near.peer = far
         far.peer = near
         return near
@@ -327,7 +330,7 @@ class Network:
         def arrive() -> None:
             if end.held:
                 end.held.append(action)
-            elif self._is_passable(route):
+            elif self._is_passable(end):
                 self.delivered += 1
                 action()
             else:
@@ -336,14 +339,16 @@ class Network:
 
         self.timeline.at(end.arrival(self.timeline.now + delay), arrive)
 
-    def _is_passable(self, route: Route) -> bool:
-        return route not in self.cut and route[1] not in self._silent
+    def _is_passable(self, end: End) -> bool:
+        target = end.peer.host
+        is_cut = (end.host, target) in self.cut or end.server in self.firewalled
+        return not is_cut and target not in self._silent
 
     def _retry_later(self, end: End, pause: float, orphaned: int) -> None:
         """Send an end's held packets again. ``orphaned`` counts the tries since it was closed."""
 
         def retry() -> None:
-            if self._is_passable((end.host, end.peer.host)):
+            if self._is_passable(end):
                 while end.held:
                     self.delivered += 1
                     end.held.popleft()()
@@ -375,8 +380,7 @@ class Network:
 
     def break_later(self, end: End) -> None:
         """Send a reset to the other end. It is sent once, and may be lost."""
-        route = end.host, end.peer.host
-        if self._is_passable(route) and not end.held:
+        if self._is_passable(end) and not end.held:
             self.send(end, end.peer.fail)
 
     def forget(self, end: End) -> None:
@@ -437,6 +441,7 @@ class Network:
     def heal(self) -> None:
         """Repair all paths. Connections that have lost data stay as they are."""
         self.cut.clear()
+        self.firewalled.clear()
         self.losing.clear()
         self.latencies.clear()
 

@@ -15,7 +15,7 @@ from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.login import Credentials
 from tests.simulation.everything import Simulation, simulate
-from tests.workload.deployment import TAGS, NotYet
+from tests.workload.deployment import SERVICE, TAGS, NotYet
 from tests.workload.platform import Process
 from tests.workload.sync_deployment import SyncCluster, SyncDeployment, SyncMonitored
 
@@ -116,3 +116,53 @@ def test_a_master_does_not_begin_a_failover_that_no_sentinel_can_record() -> Non
         assert await shard.call(master, "INCR", "k") == 1
 
     play(SyncMonitored, "none", scenario)
+
+
+async def write_unconfirmed(deployment: SyncDeployment, master: Process) -> None:
+    """Have a master execute a write, and leave before the reply."""
+    with trio.move_on_after(0.1) as scope:
+        await deployment.call(master, "INCR", TAGS[0])
+    assert scope.cancelled_caught
+
+
+@pytest.mark.parametrize(
+    ("kind", "delay"), [(SyncMonitored, 0.0), (SyncMonitored, 0.5), (SyncCluster, 0.0)]
+)
+def test_a_master_that_only_reaches_others_is_replaced(
+    kind: type[SyncDeployment], delay: float
+) -> None:
+    """Its replica seems to lag. If it removed that, no node could be promoted."""
+
+    async def scenario(deployment: SyncDeployment) -> None:
+        shard = deployment.homes[TAGS[0]]
+        master, replica = shard
+        await trio.sleep(delay)  # to another point between two PINGs of the sentinels
+        replica.freeze(True)
+        await write_unconfirmed(deployment, master)
+        deployment.platform.block_ports(master.host)
+        replica.freeze(False)
+        await await_state(deployment, replica, "serving")
+        deployment.platform.heal()
+        await deployment.insist(deployment.check_health)
+        assert deployment.get_master(shard) is replica
+
+    play(kind, "everysec", scenario)
+
+
+def test_a_master_removes_its_replica_if_the_sentinels_do_not_replace_it() -> None:
+    async def scenario(shard: SyncMonitored) -> None:
+        master, replica = shard.nodes
+        for sentinel in shard.sentinels:
+            await shard.order(sentinel, "SENTINEL", "SET", SERVICE, "quorum", 4)
+        replica.freeze(True)
+        await write_unconfirmed(shard, master)
+        shard.platform.block_ports(master.host)
+        replica.freeze(False)
+
+        async def check() -> None:
+            if not await shard.is_only_member(master):
+                raise NotYet(f"{replica.name} is still a member")
+
+        await shard.insist(check)
+
+    play(SyncMonitored, "everysec", scenario)

@@ -108,6 +108,13 @@ class Platform(Protocol):
         """
         ...
 
+    def block_ports(self, host: str) -> None:
+        """Let nothing through on connections to a host, until :meth:`heal`.
+
+        The connections that it opens go on working, if the platform can tell the two apart.
+        """
+        ...
+
     def heal(self) -> None:
         """Repair the network."""
         ...

@@ -98,6 +98,12 @@ async def _cut_one_way(round: Round) -> Repair:
     return round.platform.heal
 
 
+async def _block_ports(round: Round) -> Repair:
+    round.ledger.was_bus_cut = isinstance(round.deployment, Cluster)
+    round.platform.block_ports(round.victim.host)
+    return round.platform.heal
+
+
 async def _cut_partly(round: Round) -> Repair:
     """Cut a node off from the sentinels, from the other nodes, or from any of both."""
     draw, peers = round.draw, _list_peers(round)
@@ -478,6 +484,7 @@ DISRUPTIONS: Final[dict[str, Fault]] = faults.DISRUPTIONS | {
     "isolate master": _isolate_master,
     "one-way partition": partial(_attack, _cut_one_way),
     "partial partition": partial(_attack, _cut_partly),
+    "blocked ports": partial(_attack, _block_ports),
     "force failover": _force_failover,
     "lose disk": _lose_disk,
     "lose last member": _lose_last_member,

@@ -13,6 +13,11 @@ MAX_SILENCE_MS: Final = 2_500
 """How long a replica may be silent while nothing is asked of it. It reports once a second."""
 MAX_JOIN_LAG_MS: Final = 250
 """How far behind a replica may be when the master begins to wait for it."""
+MAX_USUAL_DELAY_MS: Final = 200
+"""How long a member may take to acknowledge before the master polls the sentinels more often.
+
+The polls make them check whether the master can be reached, before it asks for a removal.
+"""
 
 
 class InSyncSet:
@@ -138,6 +143,7 @@ class InSyncSet:
             and progress.join_offset < 0
             and not progress.is_lagging
             and self._reviewed_at - progress.heard_at <= MAX_SILENCE_MS
+            and self._reviewed_at - progress.target_at <= MAX_USUAL_DELAY_MS
             for progress in self.replicas.values()
             if progress.is_required
         )
