@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import signal
+import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -325,8 +326,18 @@ def test_chaos_ends_at_the_first_bad_report(tmp_path: Path) -> None:
 
 def test_chaos_restarts_the_master_and_reports_when_it_is_stopped(tmp_path: Path) -> None:
     requests = tmp_path / "requests"
+    # Like a child that the shell has only just forked, this `sleep` does not end on SIGTERM.
+    sleep, asleep = tmp_path / "sleep", tmp_path / "asleep"
+    sleep.write_text(
+        f"""#!/bin/sh
+trap '' TERM
+! grep -q kill {requests} || touch {asleep}
+exec {shutil.which("sleep")} "$@"
+"""
+    )
+    sleep.chmod(0o755)
     with start_chaos(tmp_path, 1, DOWN="600 600") as process:
-        wait_until(lambda: "kill" in requests.read_text(), "the first kill")
+        wait_until(asleep.exists, "the pause after the first kill")
         process.terminate()
         process.communicate(timeout=scale_timeout(60))
     assert process.returncode == 1
