@@ -159,8 +159,8 @@ def restore(ctx: Session, argv: list[bytes]) -> Reply:
         _propagate_portable(ctx, [*argv, *extra], deadline, value)
     elif extra:
         ctx.propagate([*argv[:2], b"%d" % deadline, *argv[3:], *extra])
-    _set_clock(ctx, name, options)
     db.changed(name, None, EVENT_GENERIC, b"restore")
+    _set_clock(ctx, name, options)  # afterwards, since a change resets the LRM clock
     return OK
 
 

@@ -268,7 +268,18 @@ XTRIM s MAXLEN 5 IDMP producer id
 XREADGROUP GROUP g c COUNT 1 NOACK CLAIM
 """
 
-NEWER_SERVER: Final = """
+# Under an LRM policy, only a write resets the idle time. The exact times depend on the clock.
+IDLE_TIMES: Final = (
+    "local function is_old() return redis.call('OBJECT', 'IDLETIME', 'old') >= 500 end "
+    "redis.call('RESTORE', 'old', 0, redis.call('DUMP', 'h'), 'IDLETIME', 1000) "
+    "local restored = is_old() "
+    "redis.call('HGET', 'old', 'a') "
+    "local read = is_old() "
+    "redis.call('HSET', 'old', 'a', 3) "
+    "return {restored, read, is_old()}"
+)
+
+NEWER_SERVER: Final = f"""
 HSET h a 1 b 2
 HSCAN h 0 NOVALUES
 HSCAN h 0 MATCH b novalues COUNT 5
@@ -282,7 +293,7 @@ MODULE NOPE
 MODULE LIST more
 CONFIG SET slowlog-entry-max-argc 1
 CONFIG SET maxmemory-policy allkeys-lrm
-OBJECT IDLETIME missing
+EVAL "{IDLE_TIMES}" 0
 OBJECT FREQ h
 CONFIG SET maxmemory-policy nothing
 """
