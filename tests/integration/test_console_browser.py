@@ -207,6 +207,9 @@ def test_charts_show_the_samples(page: Page) -> None:
 
 def test_a_key_of_a_million_elements(page: Page, deployment: Deployment) -> None:
     client = deployment.client
+    if not deployment.is_sentrio:
+        # Without a router, WAIT and INFO must go to the key's master.
+        client = client.get_redis_connection(client.get_node_from_key("ranking"))
     for first in range(0, 1_000_000, 2000):
         client.eval(FILL, 1, "ranking", first)
         client.wait(1, 0)  # or the replication stream would count as output below
