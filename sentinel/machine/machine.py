@@ -45,8 +45,8 @@ from random import Random
 from typing import Final, Literal
 
 from sentrio.node.protocol.pattern import matches
-from sentrio.node.replication.sync.machine.messages import VoteRequest
 from sentrio.node.protocol.resp import Reply
+from sentrio.node.replication.sync.machine.messages import VoteRequest
 from sentrio.sentinel.machine.backoff import FailoverBackoff
 from sentrio.sentinel.machine.clusters import ClusterMonitor
 from sentrio.sentinel.machine.discovery import InstanceDiscovery
