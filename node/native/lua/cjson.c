@@ -491,7 +491,7 @@ cjson_decode_object(CjsonReader *reader)
         for (;;) {
             if (token.kind != CJSON_STRING)
                 cjson_unexpected_token(reader, &token, "object key string");
-            lua_pushlstring(L, token.text, token.length);
+            machine_push_string(L, token.text, token.length);
             cjson_read_token(reader, &token);
             if (token.kind != CJSON_COLON)
                 cjson_unexpected_token(reader, &token, "colon");
@@ -538,7 +538,7 @@ cjson_decode_value(CjsonReader *reader, CjsonToken *token)
 {
     switch (token->kind) {
     case CJSON_STRING:
-        lua_pushlstring(reader->L, token->text, token->length);
+        machine_push_string(reader->L, token->text, token->length);
         return;
     case CJSON_NUMBER:
         lua_pushnumber(reader->L, token->number);

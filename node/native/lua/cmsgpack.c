@@ -209,7 +209,7 @@ static void
 cmsgpack_unpack_string(CmsgpackReader *reader, size_t length)
 {
     const unsigned char *bytes = cmsgpack_read(reader, length);
-    lua_pushlstring(reader->L, (const char *)bytes, length);
+    machine_push_string(reader->L, (const char *)bytes, length);
 }
 
 static void cmsgpack_unpack_value(CmsgpackReader *reader);

@@ -1,6 +1,7 @@
 #include "lua/machine.h"
 
 #include "base/pyutil.h"
+#include "lua/intern.h"
 
 /* Lua instructions between two checks of the clock: about 50 microseconds. */
 #define MACHINE_HOOK_INSTRUCTIONS 10000
@@ -44,6 +45,7 @@ typedef struct {
     PyObject *functions; /* keeps alive those that Lua holds as light userdata */
     long long pause_at;
     char resp3;
+    InternIndex strings;
     /* Memory accounting. */
     lua_Alloc allocate;
     void *allocator;
@@ -82,6 +84,7 @@ static void *
 machine_allocate(void *context, void *block, size_t old, size_t new)
 {
     Machine *self = context;
+    intern_note_allocation(&self->strings, block, old, new);
     Py_ssize_t grown = (Py_ssize_t)new - (Py_ssize_t)old;
     if (grown > 0 && self->running && !self->limit_suspended
         && (self->fail_allocations || (self->limit && self->used + grown > self->limit)))
@@ -114,6 +117,16 @@ machine_has_c_stack(size_t more)
     return used + more <= (size_t)machine_current->stack_limit;
 }
 
+void
+machine_push_string(lua_State *L, const char *text, size_t length)
+{
+    void *self;
+    if (length >= INTERN_MIN_BYTES && lua_getallocf(L, &self) == machine_allocate)
+        intern_push(&((Machine *)self)->strings, L, text, length);
+    else
+        lua_pushlstring(L, text, length);
+}
+
 /* From Python to Lua. */
 
 static void
@@ -121,7 +134,7 @@ machine_push(lua_State *L, PyObject *value)
 {
     luaL_checkstack(L, 4, "reached lua stack limit");
     if (PyBytes_CheckExact(value)) {
-        lua_pushlstring(L, PyBytes_AS_STRING(value), (size_t)PyBytes_GET_SIZE(value));
+        machine_push_string(L, PyBytes_AS_STRING(value), (size_t)PyBytes_GET_SIZE(value));
     } else if (PyBool_Check(value)) {
         lua_pushboolean(L, value == Py_True);
     } else if (PyLong_CheckExact(value)) {
@@ -696,6 +709,7 @@ machine_init(Machine *self, PyObject *args, PyObject *Py_UNUSED(kwargs))
     self->pause = Py_NewRef(pause);
     self->clock = Py_NewRef(clock);
     self->pause_at = LLONG_MAX;
+    intern_open(&self->strings, self->L, &self->used);
     self->used = (Py_ssize_t)lua_gc(self->L, LUA_GCCOUNT, 0) * 1024;
     self->allocate = lua_getallocf(self->L, &self->allocator);
     lua_setallocf(self->L, machine_allocate, self);
@@ -709,6 +723,7 @@ machine_dealloc(Machine *self)
         machine_current = NULL;
     if (self->L != NULL)
         lua_setallocf(self->L, self->allocate, self->allocator);
+    intern_clear(&self->strings);
     for (size_t size = 0; size <= MACHINE_MAX_SPARE_BLOCK_BYTES; size++)
         for (void *block; (block = self->spare[size]) != NULL;) {
             self->spare[size] = *(void **)block;

@@ -24,4 +24,7 @@ void machine_open(lua_State *L);
    Every function that recurses on a script's input must check this. */
 int machine_has_c_stack(size_t more);
 
+/* Do what lua_pushlstring() does. Use it for all data, which may have many similar strings. */
+void machine_push_string(lua_State *L, const char *text, size_t length);
+
 #endif

@@ -1,5 +1,7 @@
 #include "lua/strbuf.h"
 
+#include "lua/machine.h"
+
 #define STRBUF_MIN_BYTES 1024
 #define STRBUF_MAX_CACHED_BYTES (64 * 1024) /* A larger buffer is freed after the call. */
 
@@ -32,7 +34,7 @@ strbuf_grow(Strbuf *buffer, size_t size)
 void
 strbuf_push(Strbuf *buffer)
 {
-    lua_pushlstring(buffer->L, buffer->data == NULL ? "" : buffer->data, buffer->length);
+    machine_push_string(buffer->L, buffer->data == NULL ? "" : buffer->data, buffer->length);
     if (buffer->capacity > STRBUF_MAX_CACHED_BYTES) {
         lua_pushnil(buffer->L);
         lua_replace(buffer->L, lua_upvalueindex(1));

@@ -3,6 +3,7 @@
 #include <ctype.h>
 
 #include "base/number.h"
+#include "lua/machine.h"
 #include "lua/strbuf.h"
 
 #define STRUCT_MAX_INTEGER_BYTES 32
@@ -252,14 +253,14 @@ struct_unpack(lua_State *L)
                 if (size > length || position > length - size)
                     return luaL_argerror(L, 2, "data string too short");
             }
-            lua_pushlstring(L, at, size);
+            machine_push_string(L, at, size);
             break;
         case 's': {
             const char *end = memchr(at, 0, length - position);
             if (end == NULL)
                 return luaL_error(L, "unfinished string in data");
             size = (size_t)(end - at) + 1;
-            lua_pushlstring(L, at, size - 1);
+            machine_push_string(L, at, size - 1);
             break;
         }
         default:
