@@ -227,6 +227,8 @@ class Redirector:
         if transaction is None or transaction.has_failed:
             return None
         transaction.is_asking = asking
+        if session.watched.watches and serves_router(session) and not self._sees_watched(session):
+            session.watched.fail()
         if session.is_proxy:
             for queued in transaction.queue:
                 if self._find_kind(queued.command) == PATTERNS:
@@ -238,6 +240,21 @@ class Redirector:
         flags = command.flags | transaction.flags
         refusal = self._route(session, TRANSACTION, flags, requests, asking)
         return None if refusal is None else self.refuse(session, command, refusal)
+
+    def _sees_watched(self, session: Session) -> bool:
+        """Return whether a change of any watched key would happen on this node.
+
+        A key that moves away fails its watches. But a missing one may be created on another node,
+        and the router may not know yet that its slot is moving or has moved.
+        """
+        state = self.state
+        for watch in session.watched.watches:
+            slot = key_slot(watch.key)
+            if state.owners[slot] is not state.myself:
+                return False
+            if slot in state.migrating and (watch.expired or watch.key not in watch.db.table):
+                return False
+        return True
 
     def refuse(self, session: Session, command: Command, refusal: Error) -> Reply:
         """Return a guard's reply for an error that makes clients send the request again."""
