@@ -294,6 +294,7 @@ MODULE LIST more
 CONFIG SET slowlog-entry-max-argc 1
 CONFIG SET maxmemory-policy allkeys-lrm
 EVAL "{IDLE_TIMES}" 0
+OBJECT IDLETIME missing
 OBJECT FREQ h
 CONFIG SET maxmemory-policy nothing
 """
