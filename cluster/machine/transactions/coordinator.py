@@ -245,6 +245,14 @@ class Coordinator(Execution):
         _merge(self._known.shards, slot, is_exclusive)
         _want(self._find_shard(slot), WHOLE_SHARD, is_exclusive)
 
+    def conflicts_with(self, locks: Locks) -> bool:
+        """Return whether the attempt has asked for a slot's lock that excludes one of these."""
+        own = self._known.slots
+        for slot, is_exclusive in locks.items():
+            if slot in own and (is_exclusive or own[slot]):
+                return True
+        return False
+
     def wait_for_locks(self) -> Rounds:
         """Acquire the locks of earlier attempts, waiting for those that are not free."""
         for slot, is_exclusive in list(self._known.slots.items()):

@@ -31,6 +31,7 @@ from sentrio.cluster.machine.transactions.steps import (
     WATCH_CHECK,
     YIELD,
     Message,
+    Round,
     Rounds,
     pause,
 )
@@ -50,12 +51,15 @@ from sentrio.node.protocol.slots import key_slot
 
 # After this long a wait for a lock, an attempt gives up the locks that it has.
 MAX_LOCK_WAIT_NS: Final = 2_000_000_000
-MAX_SHARED_LOCK_WAIT_NS: Final = 200_000_000
+MAX_SHARED_LOCK_WAIT_ROUND_TRIPS: Final = 400  # at least 200 ms
 MIN_CONFLICT_TIMEOUT_NS: Final = 5_000_000_000  # even if `router-timeout` is shorter
 MAX_IMMEDIATE_RETRIES: Final = 3
 # After this many conflicts a batch is dissolved, and a job that keeps finding new keys locks all.
 MAX_CONFLICTS: Final = 8
-MAX_PLANNING_NS: Final = 10_000_000  # then a batch commits, and leaves its other jobs to the next
+# After this long a batch commits, and leaves its other jobs to the next. With a fixed time, slow
+# round trips would leave one job for each commit, just when sharing matters most.
+MAX_PLANNING_ROUND_TRIPS: Final = 20  # at least 10 ms
+MAX_PLANNING_NS: Final = MAX_LOCK_WAIT_NS // 4
 HEARTBEAT_AGE_NS: Final = 100_000_000  # older attempts show their nodes that the router lives
 KEEP_ALIVE_NS: Final = 300_000_000  # between two requests that keep an idle part from timing out
 INTERNAL_ERROR: Final = encode_error(refusals.COORDINATOR_FAILED)
@@ -91,10 +95,12 @@ class Batch:
         self.created_ns = driver.masters.dispatcher.engine.ended_ns
         self.attempt: Coordinator | None = None
         self.missing = 0  # replies of the current round
+        self.held_back: list[Job] = []  # jobs of later batches that need its locks
         self.chunks: list[bytes] = []  # of a long reply that has been claimed
         self._driver = driver
         self._dispatcher = driver.masters.dispatcher
         self._began_ns = self._kept_alive_ns = self.created_ns  # of the attempt
+        self._sent_ns = 0  # of the current round, if the nodes answer it at once
         self._pool = jobs[0].client.pool  # for a lone job's direct messages, even if it disconnects
         self._pool.ref_count += 1
         self._commits: list[Request] = []  # messages of the attempt that may have changed something
@@ -105,6 +111,9 @@ class Batch:
 
     def advance(self) -> None:
         """Continue until replies are missing, or the batch has ended."""
+        engine = self._dispatcher.engine
+        if self._sent_ns:
+            self.masters.note_round_trip(engine.ended_ns - self._sent_ns)
         while not self.missing:
             try:
                 messages = next(self._rounds, None)
@@ -117,6 +126,7 @@ class Batch:
             if messages is None:
                 self._end()
                 return
+            self._sent_ns = engine.ended_ns if _is_answered_at_once(messages) else 0
             self.missing = len(messages) + 1
             for message in messages:
                 self._send(message)
@@ -226,7 +236,7 @@ class Batch:
 
     def _execute(self, attempt: Coordinator) -> Rounds:
         engine = self._dispatcher.engine
-        deadline_ns = engine.ended_ns + MAX_PLANNING_NS
+        began_ns = engine.ended_ns
         plans: list[RunningPlan] = []
         samples: list[tuple[RunningPlan, int]] = []  # with their weights
         interleaving = None if self._is_serial else Interleaving(attempt)
@@ -234,7 +244,8 @@ class Batch:
             for job in self.jobs:
                 if interleaving is not None and interleaving.must_drain(job):
                     yield from interleaving.drain()
-                if engine.ended_ns > deadline_ns:
+                limit_ns = MAX_PLANNING_ROUND_TRIPS * self.masters.round_trip_ns
+                if engine.ended_ns - began_ns > min(limit_ns, MAX_PLANNING_NS):
                     break
                 job.commits = self._commits
                 job.read_keys = None if job.client.tracker is None else []
@@ -371,7 +382,8 @@ class _Delivery(Receiver):
             batch.jobs[0].is_cancelled = True
             wire = UNBOUND
         if message.delivery == PINNED and message.argv[3] == WAIT and wire.startswith(QUEUED, 4):
-            timeout_ns = MAX_SHARED_LOCK_WAIT_NS if batch.is_shared else MAX_LOCK_WAIT_NS
+            shared_ns = MAX_SHARED_LOCK_WAIT_ROUND_TRIPS * batch.masters.round_trip_ns
+            timeout_ns = min(shared_ns, MAX_LOCK_WAIT_NS) if batch.is_shared else MAX_LOCK_WAIT_NS
             request.receiver = None
             batch.masters.wait_for_locks(message.node, request, self, timeout_ns)
             return
@@ -395,6 +407,10 @@ class _Delivery(Receiver):
         batch.missing -= 1
         if not batch.missing:
             batch.advance()
+
+
+def _is_answered_at_once(messages: Round) -> bool:
+    return len(messages) > 0 and messages[0].delivery == PINNED and messages[0].argv[3] != WAIT
 
 
 async def _continue_later(delivery: _Delivery) -> None:

@@ -2,7 +2,8 @@
 
 One batch runs at a time, and the jobs that arrive meanwhile form the next. So batches grow with the
 load, and a router's own transactions do not compete for locks. A batch that has met a fault or a
-long script holds the next one back only briefly.
+long script holds the next one back only briefly, except for the jobs that need its locks. Those
+would only queue up at a node, in many small transactions, and make each other time out.
 """
 
 from __future__ import annotations
@@ -26,6 +27,8 @@ from sentrio.node.engine.command import FAST, MAY_REPLICATE, READONLY, Command
 MAX_JOBS: Final = 1_024  # in one batch
 MAX_BATCH_BYTES: Final = 512 * 1024  # of their arguments; the last job may exceed it
 MAX_DELAY_NS: Final = 20_000_000  # for which a batch holds back the next
+MAX_HOLD_NS: Final = 2_000_000_000  # for which it holds back the jobs that need its locks
+MAX_REGROUPINGS: Final = 2  # then a job runs alone, since it may be the one that fails its batches
 # After a script's steps have been out of turn, this many of its runs wait for conflicting requests.
 CAUTIOUS_RUNS: Final = 2_000
 MAX_CAUTIOUS_SCRIPTS: Final = 10_000
@@ -56,7 +59,7 @@ class Coordination(BatchDriver):
 
     def count_jobs(self) -> int:
         """Return how many jobs are running or queued."""
-        return len(self._queue) + sum([len(batch.jobs) for batch in self.batches])
+        return len(self._queue) + sum([len(each.jobs + each.held_back) for each in self.batches])
 
     def submit(
         self,
@@ -76,6 +79,8 @@ class Coordination(BatchDriver):
         """Keep long transactions alive, end waits for locks, and start a batch that is overdue."""
         for batch in self.batches:
             batch.tick(now_ns)
+            if not self._may_hold_back(batch):
+                self._release(batch)
         self.masters.tick(now_ns)
         self.dispatcher.flush()
 
@@ -163,6 +168,8 @@ class Coordination(BatchDriver):
             if job.is_read != is_read:
                 skipped.append(job)
                 continue
+            if self._try_to_hold_back(job):
+                continue
             while True:
                 jobs.append(job)
                 size += job.measure()
@@ -179,17 +186,43 @@ class Coordination(BatchDriver):
         queue.extendleft(reversed(skipped))
         return jobs
 
+    def _may_hold_back(self, batch: Batch) -> bool:
+        age_ns = self.dispatcher.engine.ended_ns - batch.created_ns
+        return batch.attempt is not None and age_ns < MAX_HOLD_NS
+
+    def _try_to_hold_back(self, job: Job) -> bool:
+        """Let a job wait for a running batch whose locks it needs. Return whether there is one."""
+        for batch in self.batches:
+            attempt = batch.attempt
+            if attempt is not None and self._may_hold_back(batch):
+                if attempt.conflicts_with(job.find_locks()):
+                    batch.held_back.append(job)
+                    return True
+        return False
+
+    def _release(self, batch: Batch) -> None:
+        """Return the jobs that a batch has held back to the head of the queue."""
+        if batch.held_back:
+            self._queue.extendleft(reversed(batch.held_back))
+            batch.held_back = []
+            self.dispatcher.before_flush = self._start_next
+
     def end(self, batch: Batch, unexecuted: list[Job]) -> None:
         del self.batches[batch]
         if self._current is batch:
             self._current = None
+        self._release(batch)
         executed = len(batch.jobs) - len(unexecuted)
         self.executed += executed
         self.committed += executed > 0
         for job in unexecuted:
             request = job.request
             request.may_share = executed > 0
-            if request.is_distributed and request.find_earlier() is None:
+            if not request.is_distributed or request.find_earlier() is not None:
+                job.client.proceed(request)
+            elif executed or job.regroupings >= MAX_REGROUPINGS or not self._try_to_hold_back(job):
                 self._enqueue(job)
             else:
-                job.client.proceed(request)
+                # One job of the dissolved batch already waits for these locks, on behalf of all.
+                job.regroupings += 1
+                request.may_share = True

@@ -21,6 +21,7 @@ class Job:
     - ``is_read``: it is a single command that changes nothing.
     - ``may_be_slow``: it is such a read, and a node may want to leave it to a child.
     - ``is_optimistic``: it is a script that may be interleaved with others on the same keys.
+    - ``regroupings``: how often it has joined another batch after its own was dissolved.
     - ``read_keys``: for a client with tracking, the keys that the last attempt has read.
     - ``commits``: the messages of its transaction that may have changed something.
     """
@@ -34,6 +35,7 @@ class Job:
         "may_be_slow",
         "is_optimistic",
         "is_cancelled",
+        "regroupings",
         "read_keys",
         "commits",
         "_locks",
@@ -50,6 +52,7 @@ class Job:
         self.may_be_slow = False
         self.is_optimistic = False
         self.is_cancelled = False
+        self.regroupings = 0
         self.read_keys: list[bytes] | None = None
         self.commits: list[Request] | None = None
         self._locks: Locks | None = None

@@ -17,6 +17,7 @@ from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.request import Receiver, Request
 
 MAX_FORGOTTEN: Final = 256  # transactions in one request
+MIN_ROUND_TRIP_NS: Final = 500_000  # the limits that depend on it are fixed below this
 FORGET: Final = [b"CLUSTER", b"TRANSACTION_FORGET"]
 
 
@@ -35,12 +36,17 @@ class _LockWait:
 
 
 class Masters(CoordinatorDriver):
-    """The driver of one router's coordinators. ``tokens`` has each node's last fencing token."""
+    """The driver of one router's coordinators.
+
+    ``tokens`` has each node's last fencing token. ``round_trip_ns`` estimates the median time that
+    the nodes take to answer a round of steps.
+    """
 
     def __init__(self, dispatcher: Dispatcher) -> None:
         self.dispatcher = dispatcher
         self.pool = dispatcher.open_pool(Identity(b"", b"", 3, 0), on_loss=self._fail_waits)
         self.tokens: dict[object, bytes] = {}
+        self.round_trip_ns = MIN_ROUND_TRIP_NS
         self._waits: dict[bytes, _LockWait] = {}  # by the ID of the attempt
         self._forgotten: dict[UpstreamNode, list[bytes]] = {}
         self._secret = b"%024x" % dispatcher.engine.keyspace.random.getrandbits(96)
@@ -54,6 +60,12 @@ class Masters(CoordinatorDriver):
         """Return the ID of a new attempt."""
         self._serial += 1
         return b"%b%x" % (self._secret, self._serial)
+
+    def note_round_trip(self, duration_ns: int) -> None:
+        """Move the estimate by a fixed fraction, so that a stalled node hardly affects it."""
+        step = self.round_trip_ns // 4
+        change = max(-step, min(step, duration_ns - self.round_trip_ns))
+        self.round_trip_ns = max(self.round_trip_ns + change, MIN_ROUND_TRIP_NS)
 
     def find_master(self, slot: int) -> object:
         node = self.dispatcher.owners[slot]
