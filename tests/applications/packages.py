@@ -33,13 +33,13 @@ def install_packages(cache: Path) -> Path:
     return _install(cache, files, command) / "node_modules"
 
 
-def install_isolated(cache: Path) -> Path:
-    """Return the Python of an environment that has REQUIREMENTS. Raises RuntimeError."""
+def install_isolated(cache: Path, requirements: Path = REQUIREMENTS) -> Path:
+    """Return the Python of an environment that has these requirements. Raises RuntimeError."""
     python = "venv/bin/python"
     create = [sys.executable, "-m", "venv", "--without-pip", "venv"]
     pip = [sys.executable, "-m", "pip", "--python", python]
-    install = [*pip, "install", "--no-compile", "--only-binary=:all:", "-r", REQUIREMENTS.name]
-    return _install(cache, [REQUIREMENTS], create, install) / python
+    install = [*pip, "install", "--no-compile", "--only-binary=:all:", "-r", requirements.name]
+    return _install(cache, [requirements], create, install) / python
 
 
 def _install(cache: Path, files: Sequence[Path], *commands: Sequence[str]) -> Path:

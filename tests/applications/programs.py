@@ -60,6 +60,10 @@ class Program:
         code = self._process.wait(scale_timeout(limit))
         assert code == 0, f"{self.command} ended with {code}:\n{self.output[-LOG_TAIL:]}"
 
+    def terminate(self) -> None:
+        """Ask the program to end, with SIGTERM."""
+        self._process.terminate()
+
     def close(self) -> None:
         """Remove the log."""
         self._log.close()
