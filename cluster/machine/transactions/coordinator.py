@@ -274,10 +274,9 @@ class Coordinator(Execution):
             self._advance_deferred(steps)
         return self._run(steps)
 
-    def run_awaited(self) -> Rounds:
-        if any(step.is_awaited for step in self.deferred):
-            steps, self.deferred = self.deferred, []
-            yield from self._run(steps)
+    def run_deferred(self) -> Rounds:
+        steps, self.deferred = self.deferred, []
+        return self._run(steps)
 
     def _run(self, steps: list[Step]) -> Rounds:
         for step in steps:
@@ -304,9 +303,9 @@ class Coordinator(Execution):
             yield from self._exchange(shards, messages)
 
     def _try_to_fix_time(self) -> None:
-        """Fix the time, so that steps can see data, unless several shards still lack locks."""
+        """Fix the time, so that steps can see data, unless several shards have no locks yet."""
         if not self._is_time_fixed:
-            if not any(shard.missing for shard in self.shards.values()):
+            if self._time or not any(shard.missing for shard in self.shards.values()):
                 self._is_time_fixed = True
             elif len(self.shards) == 1:
                 self._is_time_fixed = True
