@@ -60,6 +60,19 @@ def test_calls_whose_replies_are_ignored_share_round_trips(count: int) -> None:
     play(scenario)
 
 
+def test_a_script_that_has_read_much_still_shares_round_trips() -> None:
+    """Laravel reads all due jobs, and then makes a call for each while it holds the queue's lock."""
+    script = "redis.call('GET', '{b}due')" + LOG_JOB
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.call("SETRANGE", "{b}due", 9 * 1024 * 1024, "x")
+        before = count_requests(scene)
+        assert await client.call("EVAL", script, 2, "{b}log", "{a}counts", 300) == 300
+        assert count_requests(scene) - before <= 20
+
+    play(scenario)
+
+
 def test_a_wrong_prediction_leaves_no_trace(capsys: pytest.CaptureFixture[str]) -> None:
     script = GUARDED % (
         "redis.call('INCR', '{c}writes') redis.call('PUBLISH', 'news', ARGV[1]) "

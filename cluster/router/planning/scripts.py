@@ -206,7 +206,8 @@ class ScriptPlans:
         speculation = None
         # A replay would change a library's variables twice, and MONITOR must show only real calls.
         if execution.may_speculate and not run.script.is_function and self.on_call is None:
-            speculation = Speculation(self._sites, run.script.name, execution.context.user)
+            user = execution.context.user
+            speculation = Speculation(self._sites, run.script.name, user, runner.memory_limit)
             runner.held_lines = []
         runner.begin(run, protocol)
         call = runner.resume(b"")

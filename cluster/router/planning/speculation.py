@@ -20,7 +20,10 @@ from sentrio.node.protocol.replies import ERROR
 MAX_SITES: Final = 4_096  # of all scripts
 MAX_PREDICTION_BYTES: Final = 2_048
 FIRST_VERIFICATION: Final = 256  # the calls after which a long run is verified
-MAX_RECORD_BYTES: Final = 8 * 1024 * 1024  # of the calls and replies that a run keeps for replays
+# Of the calls and replies that a run keeps for replays. Beyond it each call takes a round trip, for
+# which all that need the script's locks wait. It is enough to move 50,000 due jobs of 1 kB.
+MAX_RECORD_BYTES: Final = 256 * 1024 * 1024
+BYTES_PER_CALL_TIME: Final = 1_024  # replaying this much data counts as much as replaying a call
 CALL_BYTES: Final = 256  # the memory of a recorded call, besides its words and its reply
 # After a reply has misled a script, this many calls at its site wait for their replies. A reply
 # that equals the one before counts for several calls, so one exception is soon forgiven.
@@ -78,7 +81,10 @@ class RecordedCall:
 
 
 class Speculation:
-    """The calls of one run of a script. ``sites`` are shared by all runs."""
+    """The calls of one run of a script. ``sites`` are shared by all runs.
+
+    The record takes at most half as many bytes as the script's ``memory_limit``.
+    """
 
     __slots__ = (
         "calls",
@@ -90,9 +96,13 @@ class Speculation:
         "_has_predictions",
         "_replayed",
         "_size",
+        "_max_size",
+        "_next_verification",
     )
 
-    def __init__(self, sites: dict[SiteKey, CallSite], script: bytes, user: bytes) -> None:
+    def __init__(
+        self, sites: dict[SiteKey, CallSite], script: bytes, user: bytes, memory_limit: int
+    ) -> None:
         self.calls: list[RecordedCall] = []
         self._sites = sites
         self._script = script
@@ -102,6 +112,8 @@ class Speculation:
         self._has_predictions = False
         self._replayed = 0  # calls in all replays
         self._size = 0
+        self._max_size = min(memory_limit // 2, MAX_RECORD_BYTES)
+        self._next_verification = FIRST_VERIFICATION  # the number of calls by then
 
     def begin_call(
         self, name: bytes, argv: list[bytes], is_executed: bool, protocol: int
@@ -137,15 +149,15 @@ class Speculation:
     def is_due(self) -> bool:
         """Return whether the predictions must be verified before the next call.
 
-        That happens whenever the number of calls has doubled, so all replays take linear time.
+        That happens whenever the number of calls has doubled, so all replays take linear time. It
+        happens later after large replies, which make each replay slow.
         """
-        limit = max(2 * self._verified, FIRST_VERIFICATION)
-        return len(self.calls) >= limit or self._size > MAX_RECORD_BYTES
+        return len(self.calls) >= self._next_verification or self._size > self._max_size
 
     def is_exhausted(self) -> bool:
         """Return whether further predictions would take too much memory, or too many replays."""
         is_slow = self._replayed > 2 * len(self.calls) + FIRST_VERIFICATION
-        return is_slow or self._size > MAX_RECORD_BYTES
+        return is_slow or self._size > self._max_size
 
     def compare(self) -> bool:
         """Take the real replies, which must have arrived. Return whether a replay is needed."""
@@ -160,6 +172,9 @@ class Speculation:
                 call.reply = reply
                 call.finish = None
         self._verified = len(self.calls)
+        self._next_verification = max(
+            2 * self._verified, FIRST_VERIFICATION, self._size // BYTES_PER_CALL_TIME
+        )
         self._has_predictions = False
         self._replayed += len(self.calls) if needs_replay else 0
         return needs_replay
