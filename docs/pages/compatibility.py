@@ -38,6 +38,16 @@ itself, at the cost of one round trip per command. With `namespace="{dramatiq}"`
 _HEAD: Final = ("Application", "Version", "In the tests, it", "One node", "Cluster", "Router")
 
 _NOTES: Final = """
+## Job queues with a backlog
+
+[BullMQ](https://docs.bullmq.io) with flows, [Sidekiq](https://sidekiq.org) 6.4,
+[Laravel's queue](https://laravel.com/docs/queues) 8 and [saq](https://github.com/tobymao/saq) 0.26
+each get a backlog of 200,000 jobs of 1 kB, of which 50,000 are due at once. 100 workers use two
+routers with a plain URL, while every master is killed and a shard is added. A file outside Sentrio
+records each run. The test (`tests/applications/test_backlog.py`) fails if a job is lost or runs
+twice, or if the library reports an error. It turns off the timers with which the libraries repeat a
+slow worker's job, since those make duplicates on any server.
+
 ## Client notes
 
 ioredis 5 sends a command to the wrong node if its key contains `{}` followed by another `}`, as

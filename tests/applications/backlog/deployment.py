@@ -1,4 +1,4 @@
-"""`sentrio up` with its defaults and a second router, and the faults that it has to survive."""
+"""`sentrio up` with a second router, and the faults that it has to survive."""
 
 from __future__ import annotations
 
@@ -74,9 +74,14 @@ def start_deployment(folder: Path) -> Iterator[Deployment]:
     deployment = Deployment(folder)
     first, router = free_port_range(2 * (SHARDS + 1)), free_port()
     seeds = ",".join(f"{HOST}:{first + index}" for index in range(SHARDS))
+    # These are the defaults on a fast machine. On a slow one, a long script would outlast them.
+    down_after = ["--down-after", str(round(scale_timeout(2_000)))]
+    timeout = ["--router-timeout", str(round(scale_timeout(30_000)))]
+    ports = ["--port", first, "--router", router]
+    command = [*node_command()[:-1], "router"]
     try:
-        deployment.run("up", "--wait", "--shards", SHARDS, "--port", first, "--router", router)
-        with ServerProcess([*node_command()[:-1], "router"], "--cluster", seeds) as second:
+        deployment.run("up", "--wait", "--shards", SHARDS, *ports, *down_after, *timeout)
+        with ServerProcess(command, "--cluster", seeds, *timeout, name="router") as second:
             deployment.urls += [f"redis://{HOST}:{port}" for port in (router, second.port)]
             deployment.wait_until_healthy()
             yield deployment
