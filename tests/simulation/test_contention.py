@@ -34,7 +34,6 @@ async def check_sharing(scene: Scene, routers: list[Process], replies: list[Repl
     for router in routers:
         fields = parse_info((await scene.cluster.call(router, "INFO")).decode())
         batches += int(fields["router_transaction_batches"])
-    print("RESULT", len(replies), batches, trio.current_time())
     assert len(replies) / batches >= MIN_REQUESTS_PER_BATCH
 
 

@@ -75,12 +75,13 @@ def start_deployment(folder: Path) -> Iterator[Deployment]:
     first, router = free_port_range(2 * (SHARDS + 1)), free_port()
     seeds = ",".join(f"{HOST}:{first + index}" for index in range(SHARDS))
     # These are the defaults on a fast machine. On a slow one, a long script would outlast them.
-    down_after = ["--down-after", str(round(scale_timeout(2_000)))]
+    node_limits = ["--down-after", round(scale_timeout(2_000))]
+    node_limits += ["--busy-reply-threshold", round(scale_timeout(5_000))]
     timeout = ["--router-timeout", str(round(scale_timeout(30_000)))]
     ports = ["--port", first, "--router", router]
     command = [*node_command()[:-1], "router"]
     try:
-        deployment.run("up", "--wait", "--shards", SHARDS, *ports, *down_after, *timeout)
+        deployment.run("up", "--wait", "--shards", SHARDS, *ports, *node_limits, *timeout)
         with ServerProcess(command, "--cluster", seeds, *timeout, name="router") as second:
             deployment.urls += [f"redis://{HOST}:{port}" for port in (router, second.port)]
             deployment.wait_until_healthy()
