@@ -117,6 +117,8 @@ class EventPublisher(KeyspaceObserver):
         pubsub = self._pubsub
         if not pubsub.channels and not pubsub.patterns:
             return
+        if db.is_hidden(key):
+            return  # its slot is still arriving, and the source reports the clients' changes
         if self.event_classes & EVENT_KEYSPACE:
             pubsub.publish(b"__keyspace@%d__:%b" % (db.index, key), event)
         if self.event_classes & EVENT_KEYEVENT:

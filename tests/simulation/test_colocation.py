@@ -120,6 +120,21 @@ def test_a_group_is_not_split_for_a_later_partner() -> None:
     play_colocating(scenario)
 
 
+def test_subscribers_get_no_events_for_the_arrival_of_a_slot() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.call("MSET", "{a}idle", 1, "{b}idle", 1)
+        with scene.connect() as subscriber:
+            await subscriber.call("PSUBSCRIBE", "__keyspace@0__:*idle")
+            await increment(client, 6, "{a}", "{b}")
+            assert count_owners(scene, "{a}", "{b}") == 1
+            await client.call("DEL", "{a}idle", "{b}idle")
+            await trio.sleep(0.1)
+            # Each call returns the next message, or else the reply to a PING.
+            assert [(await subscriber.call("PING"))[-1] for _ in range(3)] == [b"del", b"del", b""]
+
+    play(scenario, "notify-keyspace-events KA", router_line="router-colocation-threshold 5")
+
+
 @pytest.mark.parametrize("victim", [0, 2])
 def test_a_master_that_dies_during_the_move_costs_no_request(victim: int) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
