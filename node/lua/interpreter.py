@@ -71,6 +71,7 @@ class Interpreter:
         globals_ = self._sandbox.seal({b"redis": api, b"server": api})
         remaining = self._sandbox.runtime.table(*library)
         self._compile, self._hide = connect(globals_, self._sandbox.protect, remaining)
+        self._seeder = -1  # the number of the script that seeds the generator, once it is needed
 
     def _make_machine(
         self, make: Callable[[bytes, Any], Reply], pause: Callable[[], bytes | None]
@@ -100,6 +101,12 @@ class Interpreter:
             return self.machine.run(number, [], [], True)
         finally:
             self._hide(False)
+
+    def seed(self, number: int) -> None:
+        """Call ``math.randomseed``, which takes 32 bits. No script may be running."""
+        if self._seeder < 0:
+            self._seeder = self.compile(b"math.randomseed((...)[1])", b"@seed")
+        self.machine.run(self._seeder, [b"%d" % number], [], True)
 
     def collect(self) -> None:
         """Free all memory that no script uses."""

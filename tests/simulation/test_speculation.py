@@ -16,6 +16,7 @@ from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import parse_info
+from tests.simulation.everything import Helper
 from tests.simulation.test_distributed_execution import count_requests
 from tests.simulation.test_exactly_once import Scene, play
 
@@ -132,6 +133,117 @@ def test_a_wrong_prediction_does_not_make_a_script_fail_for_lack_of_rights() -> 
         await client.call("AUTH", "app", "secret")
         await teach_existence(client, script, "{c}allowed")
         assert await client.call("EVAL", script, 2, "{b}guard", "{a}runs", "forbidden") == 0
+
+    play(scenario)
+
+
+def test_a_wrong_prediction_does_not_fail_a_watch() -> None:
+    script = GUARDED % "redis.call('INCR', '{c}writes')"
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await teach_existence(client, script)
+        await client.call("WATCH", "{d}unchanged")
+        run = ("EVAL", script, 2, "{b}guard", "{a}runs")
+        assert (await client.pipeline([("MULTI",), run, ("EXEC",)]))[-1] == [0]
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("command", ["EVAL", "FCALL", "MULTI"])
+def test_concurrent_scripts_draw_different_random_numbers(command: str) -> None:
+    body = "redis.call('SET', KEYS[2], redis.call('INCR', KEYS[1])) return math.random(1e9)"
+    library = f"#!lua name=l\nredis.register_function('draw', function(KEYS) {body} end)"
+    start = ("FCALL", "draw") if command == "FCALL" else ("EVAL", body)
+    runs: list[list[Word]] = [[*start, 2, f"{{a}}{at}", f"{{b}}{at}"] for at in range(40)]
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.call("FUNCTION", "LOAD", library)
+        if command == "MULTI":
+            *_, numbers = await client.pipeline([["MULTI"], *runs, ["EXEC"]])
+        else:
+            numbers = await client.pipeline(runs)
+        assert len(set(numbers)) == len(runs)
+
+    play(scenario)
+
+
+def test_a_replay_does_not_draw_again() -> None:
+    """Otherwise a rare branch would have to be drawn twice in a row."""
+    script = "if math.random() < 0.1 then redis.call('INCR', KEYS[2]) end return 1"
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        for _ in range(300):
+            await client.call("EVAL", script, 2, "{a}", "{b}")
+        assert await count_mispredictions(client) == 0
+        assert 15 < int(await client.call("GET", "{b}")) < 45
+
+    play(scenario)
+
+
+def test_a_script_that_cannot_be_replayed_is_no_longer_predicted() -> None:
+    script = "redis.call('SET', KEYS[2], os.clock() .. tostring({})) redis.call('INCR', KEYS[1])"
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        for _ in range(20):
+            assert await client.call("EVAL", script, 2, "{a}", "{b}") is None
+        assert await count_mispredictions(client) == 1
+
+    play(scenario)
+
+
+class StepTimer(trio.abc.Instrument):
+    """Makes each reading of a server's clock take 0.1 ms, and finds its longest run in one task."""
+
+    def __init__(self, server: Helper, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.longest_seconds = self._seconds = 0.0
+        read = server.clock.monotonic_ns
+
+        def read_slowly() -> int:
+            server.clock.spend(0.0001)
+            self._seconds += 0.0001
+            return read()
+
+        monkeypatch.setattr(server.clock, "monotonic_ns", read_slowly)
+
+    def after_task_step(self, task: trio.lowlevel.Task) -> None:
+        self.longest_seconds = max(self.longest_seconds, self._seconds)
+        self._seconds = 0.0
+
+
+def test_a_script_that_waits_for_no_reply_still_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.call("EVAL", LOG_JOB, 2, "{b}log", "{a}counts", 2)
+        assert isinstance(scene.router, Helper)
+        timer = StepTimer(scene.router, monkeypatch)
+        trio.lowlevel.add_instrument(timer)
+        assert await client.call("EVAL", LOG_JOB, 2, "{b}log", "{a}counts", 250) == 252
+        assert timer.longest_seconds < 0.02
+
+    play(scenario)
+
+
+def test_script_kill_ends_the_oldest_script_of_a_batch_and_no_other_request() -> None:
+    endless = "while redis.call('INCR', KEYS[1]) do redis.call('PING') end"
+    patient = "repeat redis.call('PING') until redis.call('TIME')[1] + 0 > ARGV[1] + 0 return 1"
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        async def kill() -> None:
+            await trio.sleep(0.3)
+            with scene.connect() as other:
+                assert await other.call("SCRIPT", "KILL") == b"OK"
+
+        now, _ = await client.call("TIME")
+        requests: list[list[Word]] = [
+            ["MSET", "{a}", 1, "{b}", 1],
+            ["EVAL", endless, 2, "{a}", "{b}"],
+            ["EVAL", patient, 2, "{c}", "{d}", now],
+        ]
+        with trio.fail_after(3):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(kill)
+                stored, killed, other = await client.pipeline(requests)
+        assert (stored, other, await client.call("GET", "{a}")) == (b"OK", 1, b"1")
+        assert "Script killed" in killed.text
 
     play(scenario)
 

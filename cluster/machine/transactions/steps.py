@@ -140,6 +140,22 @@ def reply_with(wire: bytes) -> Finish:
     return lambda: wire
 
 
+class ScriptState:
+    """What the scripts of one request keep from one attempt to the next.
+
+    seed   decides their random numbers, so that a restart does not draw again
+    begun  how many of them the current attempt has begun
+    stop   the text of the error with which they have been killed, or b""
+    """
+
+    __slots__ = ("seed", "begun", "stop")
+
+    def __init__(self, seed: int) -> None:
+        self.seed = seed
+        self.begun = 0
+        self.stop = b""
+
+
 class Execution(ABC):
     """One attempt to execute a plan. Its generators raise the exceptions of :mod:`.coordinator`.
 
@@ -156,6 +172,7 @@ class Execution(ABC):
     sources        the replies to the CHECK of scripts, by their first two words
     passed_pops    the pops whose keys before the last are missing, each with its context's words
     is_abandoned   returns whether the client no longer wants a reply
+    script_state   that of the current plan's request
     """
 
     def __init__(self, context: StepContext) -> None:
@@ -173,6 +190,7 @@ class Execution(ABC):
         self.sources: dict[tuple[bytes, bytes], tuple[bytes, int]] = {}
         self.passed_pops: list[list[bytes]] = []
         self.is_abandoned: Callable[[], bool] = bool
+        self.script_state = ScriptState(0)
         self.deferred: list[Step] = []  # not sent yet
         self._afterwards: list[Step] = []
 

@@ -47,11 +47,15 @@ class RunningPlan:
         attempt.is_in_script = self.is_in_script
         attempt.is_ending = False
         attempt.is_abandoned = job.is_abandoned
+        state = job.request.script_state
+        assert state is not None
+        attempt.script_state = state
         attempt.read_keys = job.read_keys
         attempt.used_keys = self.keys
         if attempt.turns is not None:
             attempt.turns.current = self.turn
         if self.plan is None:
+            state.begun = 0
             self.plan = job.make_plan(attempt)
         return self.plan
 

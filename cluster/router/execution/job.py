@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from sentrio.cluster.machine.transactions.locks import Locks
-from sentrio.cluster.machine.transactions.steps import Execution, Plan, StepContext
+from sentrio.cluster.machine.transactions.steps import Execution, Plan, ScriptState, StepContext
 from sentrio.cluster.router.client import Client
 from sentrio.cluster.router.planning.planner import find_accesses
 from sentrio.cluster.router.upstream.errors import DISCARDED
@@ -53,6 +53,9 @@ class Job:
         self.read_keys: list[bytes] | None = None
         self.commits: list[Request] | None = None
         self._locks: Locks | None = None
+        if request.script_state is None:  # a request of a dissolved batch may get another job
+            seed = client.session.engine.keyspace.random.getrandbits(30)
+            request.script_state = ScriptState(seed)
 
     def cancel(self) -> bool:
         """Prevent the first write. Return True if there is none. Otherwise the reply will tell."""

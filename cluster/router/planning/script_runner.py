@@ -39,17 +39,20 @@ class ScriptRunner(Runner):
     """Runs one script at a time in a greenlet, which it leaves whenever it needs a reply.
 
     ``held_lines`` collects what the script logs, unless it is None, because a run may be replayed.
+    ``seed`` is where ``math.random`` starts. Left alone, all runners would draw the same numbers.
     """
 
     def __init__(self, engine: Engine) -> None:
         super().__init__(engine)
         self.memory_limit = MIN_MEMORY_LIMIT_BYTES
+        self.seed = 0
         self.result = b""  # the encoded reply of the last script
         self.held_lines: list[tuple[Callable[[str], None], str]] | None = None
         self._interpreter: Interpreter | None = None
         self._libraries = LibraryCompiler(self)
         self._compiled: dict[tuple[bytes, bytes], Script] = {}  # by text and function, if any
         self._worker: Any = None
+        self._busy_ns = 0  # for which the script has computed since :meth:`end_slice` returned True
 
     def compile(self, text: bytes, function: bytes) -> Script:
         """Return a script, or the ``function`` of a library. Raises ReplyError."""
@@ -85,6 +88,7 @@ class ScriptRunner(Runner):
             machine = script.machine
             machine.limit = self.memory_limit
             try:
+                script.interpreter.seed(self.seed)
                 keys, arguments = argv[3 : 3 + count], argv[3 + count :]
                 reply = machine.run(script.number, keys, arguments, script.is_function)
             finally:
@@ -97,6 +101,7 @@ class ScriptRunner(Runner):
 
         self.run = run
         self.client.protocol = 2
+        self._busy_ns = 0
         self._worker = greenlet.greenlet(work)
 
     def resume(self, reply: bytes) -> Call | None:
@@ -106,12 +111,21 @@ class ScriptRunner(Runner):
         """
         run = self.run
         assert run is not None
+        clock = self.engine.clock
+        began_ns = clock.monotonic_ns()
         if not run.stop:
-            pause_at = self.engine.clock.monotonic_ns() + TIME_SLICE_NS
-            run.script.machine.pause_at = pause_at
+            run.script.machine.pause_at = began_ns + TIME_SLICE_NS
         self._worker.parent = greenlet.getcurrent()
         call: Call | None = self._worker.switch(reply)
+        self._busy_ns += clock.monotonic_ns() - began_ns
         return call
+
+    def end_slice(self) -> bool:
+        """Return whether the script, over several calls, has computed long enough for a pause."""
+        if self._busy_ns < TIME_SLICE_NS:
+            return False
+        self._busy_ns = 0
+        return True
 
     def abandon(self) -> None:
         """End the script, if it is still running."""

@@ -15,6 +15,7 @@ from sentrio.cluster.machine.transactions.steps import (
     Execution,
     Plan,
     Round,
+    ScriptState,
     StepContext,
     pause,
     reply_with,
@@ -42,7 +43,7 @@ MAX_RUNNING: Final = 64  # scripts at once, each with an interpreter
 MAX_IDLE_RUNNERS: Final = 16
 MAX_UNSENT_STEPS: Final = 256  # then a script waits for its replies, even if they are predictable
 MAX_HELD_LINES: Final = 100  # of the log, while a run may still be replayed
-REPLAYED_CALLS_PER_SLICE: Final = 1_024  # then the router does other work
+SEED_STEP: Final = 0x1E37_79B9  # between the seeds of a MULTI's scripts. Close ones draw alike
 # Limits of the texts for EVALSHA. The nodes have them, too.
 MAX_CACHED_SCRIPTS: Final = 1_000
 MAX_CACHED_SCRIPT_BYTES: Final = 32 * 1024 * 1024
@@ -67,7 +68,7 @@ class ScriptPlans:
         self._engine = dispatcher.engine
         self._missing_runs: dict[int, int] = {}  # of LOCAL_RUNS, by `identify_script`
         self._idle: list[ScriptRunner] = []
-        self._running: dict[ScriptRunner, None] = {}
+        self._running: dict[ScriptRunner, ScriptState] = {}  # oldest first
         self._sites: dict[SiteKey, CallSite] = {}
         self._texts: dict[bytes, bytes] = {}  # by digest
         self._text_bytes = 0
@@ -97,14 +98,18 @@ class ScriptPlans:
         self._idle = []
 
     def kill(self, is_function: bool) -> bool:
-        """End all running scripts or functions. Return whether there were any."""
+        """End the script or function that has run longest. Return whether there is one.
+
+        The others are most likely ordinary requests, which are about to finish.
+        """
         kind = b"FUNCTION" if is_function else b"SCRIPT"
-        found = False
-        for runner in self._running:
-            if runner.run is not None and runner.run.script.is_function == is_function:
-                runner.end(b"ERR Script killed by user with %b KILL." % kind)
-                found = True
-        return found
+        for runner, state in self._running.items():
+            run = runner.run
+            if run is not None and run.script.is_function == is_function and not state.stop:
+                state.stop = b"ERR Script killed by user with %b KILL." % kind
+                runner.end(state.stop)
+                return True
+        return False
 
     # Where scripts run.
 
@@ -124,6 +129,9 @@ class ScriptPlans:
 
     def plan(self, execution: Execution, command: Command, argv: list[bytes]) -> Plan:
         """Return the plan of EVAL, FCALL or one of their relatives."""
+        state = execution.script_state
+        if state.stop:
+            raise StepRefused(encode_error(state.stop))  # in an attempt that it shared with others
         positions = lock_keys(execution, command, argv)
         slot = key_slot(argv[positions[0]]) if positions else execution.find_any_slot()
         if execution.used_keys is not None:
@@ -148,7 +156,9 @@ class ScriptPlans:
         if len(self._running) >= MAX_RUNNING:
             raise AttemptFailed(False)
         runner = self._idle.pop() if self._idle else ScriptRunner(self._engine)
-        self._running[runner] = None
+        self._running[runner] = state
+        runner.seed = (state.seed + state.begun * SEED_STEP) & 0x7FFF_FFFF
+        state.begun += 1
         context = execution.context
         execution.is_in_script = True
         try:
@@ -231,6 +241,8 @@ class ScriptPlans:
                     reply = yield from self._call(execution, call, positions)
                 else:
                     reply = yield from self._call_ahead(execution, call, positions, speculation)
+                    if runner.end_slice():
+                        yield pause()
             _check_stop(execution, runner, run)
             call = runner.resume(reply)
 
@@ -376,7 +388,7 @@ def _verify(
     runner.begin(run, protocol)
     call = runner.resume(b"")
     for at, recorded in enumerate(speculation.calls):
-        if call is not None and at % REPLAYED_CALLS_PER_SLICE == REPLAYED_CALLS_PER_SLICE - 1:
+        if call is not None and runner.end_slice():
             yield pause()
             _check_stop(execution, runner, run)
         while call is None and runner.run is not None:

@@ -168,9 +168,13 @@ class Speculation:
         """Note that a replay has done something else than the earlier run at this position.
 
         The last wrong prediction before it is the most likely cause. If it is innocent, a later run
-        finds the next one.
+        finds the next one. If there is none, the script depends on something else, such as the
+        clock, and must not need a replay at all.
         """
         for call in reversed(self.calls[:position]):
             if call.was_wrong:
                 call.site.penalty = PENALTY
                 return
+        for call in self.calls[position:]:
+            if call.was_wrong:
+                call.site.penalty = PENALTY

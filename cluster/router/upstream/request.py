@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable
 from typing import Final
 
-from sentrio.cluster.machine.transactions.steps import Execution, Plan
+from sentrio.cluster.machine.transactions.steps import Execution, Plan, ScriptState
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.node.engine.promises import Promises, ReplyBatch
 from sentrio.node.engine.proxies import EXECUTED, TICKET
@@ -185,6 +185,7 @@ class Request:
     - ``is_distributed``: it is not sent to a node, but executed by a transaction.
     - ``may_share``: a transaction may execute it together with other requests.
     - ``make_plan``: for such a transaction, if the plan does not follow from ``argv``.
+    - ``script_state``: exists once a transaction has been given the request.
     - ``earlier``: a request of its client that must take effect first, or None.
     - ``later``: the request that waits for it, or None.
     - ``connection``: the one on which it is posted and has not been refused, or None.
@@ -209,6 +210,7 @@ class Request:
         "is_distributed",
         "may_share",
         "make_plan",
+        "script_state",
         "earlier",
         "later",
         "connection",
@@ -237,6 +239,7 @@ class Request:
         self.is_distributed = False
         self.may_share = False
         self.make_plan: Callable[[Execution], Plan] | None = None
+        self.script_state: ScriptState | None = None
         self.earlier: Request | None = None
         self.later: Request | None = None
         self.connection: object = None
