@@ -13,6 +13,7 @@ from typing import Final
 import pytest
 import trio
 
+from sentrio.cluster.router.sessions.blocking.queues import MAX_SPANNING_AGE_NS
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
@@ -99,6 +100,40 @@ def test_each_element_wakes_only_the_client_that_has_waited_longest(
             await send(client, write)
             assert list(workers.replies) == list(range(count))
         assert await read_counter(client) - before == 3
+
+    play_with_workers(scenario)
+
+
+@pytest.mark.parametrize(
+    ("spanning", "local"),
+    [
+        (POP, "BRPOP {b}jobs 0"),
+        ("BLMOVE {b}jobs {a}working LEFT RIGHT 0", "BLMOVE {b}jobs {c}working LEFT RIGHT 0"),
+    ],
+)
+def test_a_command_for_one_node_keeps_its_place_among_others(spanning: str, local: str) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        for request in (local, spanning, local, spanning, local):
+            await workers.add(request)
+        for _ in range(4):
+            await send(client, PUSH)
+        await workers.add(local)
+        await send(client, PUSH)
+        await send(client, PUSH)
+        assert list(workers.replies) == list(range(6))
+
+    play_with_workers(scenario)
+
+
+def test_commands_return_to_their_node_when_none_has_spanned_shards_for_a_while() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await workers.add(POP)
+        await workers.add("BRPOP {b}jobs 0")
+        await send(client, PUSH)
+        await trio.sleep(MAX_SPANNING_AGE_NS / 1e9)
+        await workers.add("BRPOP {b}jobs 0")
+        info = parse_info(await scene.cluster.call(scene.master, "INFO", "clients"))
+        assert info["blocked_clients"] == "1"
 
     play_with_workers(scenario)
 

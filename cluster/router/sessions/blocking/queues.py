@@ -37,6 +37,8 @@ from sentrio.node.types.stream.entry_id import parse_id
 MAX_READING_AGE_NS: Final = 1_000_000_000
 MAX_REPEATED_READINGS: Final = 10  # in one tick
 MAX_UNUSED_NS: Final = 10_000_000_000  # then the tracking connections are closed
+# After this long without a member that spans shards, new commands block at the key's node again.
+MAX_SPANNING_AGE_NS: Final = 5_000_000_000
 UNLIMITED: Final = 1 << 200  # an offer that wakes all members of a queue
 TRACKING: Final = [b"CLIENT", b"TRACKING", b"ON"]
 WRONG_TYPE: Final = b"-WRONGTYPE "
@@ -51,14 +53,16 @@ class QueueMember:
     - ``serial``: increases with the time of arrival.
     - ``demand``: how much of a key's offer it takes at most.
     - ``is_idle``: it is in its queues, and is not making an attempt.
+    - ``spans_shards``: its keys are on several shards. Otherwise it only keeps its place here.
     """
 
-    __slots__ = ("serial", "demand", "is_idle")
+    __slots__ = ("serial", "demand", "is_idle", "spans_shards")
 
     def __init__(self, serial: int, demand: int) -> None:
         self.serial = serial
         self.demand = demand
         self.is_idle = False
+        self.spans_shards = False
 
     def wake(self, queue: KeyQueue) -> None:
         """Make an attempt, and call :meth:`KeyQueue.end_attempt` afterwards."""
@@ -95,6 +99,8 @@ class KeyQueue:
         self.read_ns = 0
         self._table = table
         self._last_serial = 0  # the greatest among all members so far
+        self._spanning = 0  # members that span shards
+        self._spanned_ns = 0  # when the last of them left
         # The number of elements, or a stream's last ID. 0 from the end of an attempt until a later
         # reading arrives, because the attempt may have taken what an earlier one has counted.
         self._offer = 0
@@ -113,8 +119,19 @@ class KeyQueue:
     def has_idle_member(self) -> bool:
         return any(member.is_idle for member in self.members)
 
+    def takes_all_commands(self) -> bool:
+        """Return whether even a command whose keys are on one node has to wait here.
+
+        At the node it would be served first, and the members might never be. But waiting there is
+        cheaper, so commands do not keep each other here for ever.
+        """
+        is_recent = self._table.now_ns - self._spanned_ns < MAX_SPANNING_AGE_NS
+        return (self._spanning > 0 or is_recent) and self.has_idle_member
+
     def add(self, member: QueueMember, minimum: int) -> None:
         """Put a command in its place. A later one may have ended its first attempt sooner."""
+        if member.spans_shards and member not in self.members:
+            self._spanning += 1
         self.members[member] = min(minimum, self.members.get(member, minimum))
         if member.serial < self._last_serial:
             self.members = dict(sorted(self.members.items(), key=lambda item: item[0].serial))
@@ -123,6 +140,9 @@ class KeyQueue:
     def remove(self, member: QueueMember) -> None:
         """Remove a command. An empty queue ends, as soon as it has no reading in flight."""
         del self.members[member]
+        if member.spans_shards:
+            self._spanning -= 1
+            self._spanned_ns = self._table.now_ns
         if member in self._notified_next:
             self._notified_next = [each for each in self._notified_next if each is not member]
         if not self.members and not self._is_reading:
@@ -242,6 +262,10 @@ class QueueTable:
         self._user = self._password = b""
         self._used_ns = 0  # when a request was last sent over one of them
         self._moved_ns = -1
+
+    @property
+    def now_ns(self) -> int:
+        return self._dispatcher.engine.ended_ns
 
     def log_in(self, user: bytes, password: bytes) -> None:
         """Set the router's own login for new connections."""

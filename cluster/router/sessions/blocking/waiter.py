@@ -9,7 +9,7 @@ private connection. If the node fails, its shard's records tell whether the comm
 Without records it is resent, because it was most likely still blocked.
 
 With **keys on several shards**, it waits in the router's queues (:mod:`.queues`), and holds no lock
-and no connection meanwhile.
+and no connection meanwhile. A pop or move for one node waits there, too, if such commands do.
 """
 
 from __future__ import annotations
@@ -101,6 +101,10 @@ class Waiter(QueueMember):
         elif self._arguments.ids_at:
             self._set_alarm(GRACE_MS)
             self._resolve_ids(0)
+        elif self._must_join_others():
+            self._is_distributed = True
+            self._set_alarm(0)
+            self._attempt_at_node(count)  # which checks the user's rights
         elif client.skipped_attempts:
             client.skipped_attempts -= 1
             self._block_at_node()
@@ -262,7 +266,7 @@ class Waiter(QueueMember):
 
     def _wait_in_router(self) -> None:
         self._state = STARTING
-        self._is_distributed = True
+        self._is_distributed = self.spans_shards = True
         self._set_alarm(0)
         if self._arguments.ids_at:
             self._resolve_ids(0)  # the first attempt also checks the IDs, and creates the consumer
@@ -281,6 +285,16 @@ class Waiter(QueueMember):
             for key in self._arguments.awaited:
                 queue = queues.get(self._name_queue(key))
                 if queue is not None and queue.has_idle_member:
+                    return True
+        return False
+
+    def _must_join_others(self) -> bool:
+        """Return whether blocking at the node would overtake commands that wait in the router."""
+        queues = self._context.table.queues
+        if queues:
+            for key in self._arguments.awaited:
+                queue = queues.get(self._name_queue(key))
+                if queue is not None and queue.takes_all_commands():
                     return True
         return False
 
