@@ -26,8 +26,6 @@ LIST_BYTES: Final = 88
 ZERO: Final = ord("0")
 ONE: Final = ord("1")
 
-SAMPLES: Final = 16  # keys sampled to estimate a slot's memory
-
 
 @cache
 def unused_slots() -> list[list[Entry] | None]:
@@ -261,15 +259,15 @@ class SlotIndex(KeyIndex):
         begin = max(0, end - limit)
         return [entry.key for entry in entries[begin:end]], begin
 
-    def allocated_size(self, slot: int) -> int:
+    def allocated_size(self, slot: int, max_samples: int) -> int:
         """Return how many bytes the keys of a slot take, with their values.
 
-        This is an estimate if there are more than SAMPLES.
+        This is an estimate if there are more than ``max_samples``.
         """
         entries = self._slots[slot]
         if entries is None:
             return 0
-        samples = entries[:: 1 + (len(entries) - 1) // SAMPLES]
+        samples = entries[:: 1 + (len(entries) - 1) // max_samples]
         size = sum([entry_memory(entry) for entry in samples])
         return size * len(entries) // len(samples)
 

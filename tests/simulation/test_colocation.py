@@ -7,12 +7,16 @@ those tagged a and d to the second.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import closing
 
 import pytest
 import trio
 
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.info import parse_info
+from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import key_slot
 from tests.simulation.test_exactly_once import Scene, play
 from tests.simulation.two_shards import get_machine
@@ -116,6 +120,20 @@ def test_a_group_is_not_split_for_a_later_partner() -> None:
             await increment(client, 5, key, stranger)
         assert count_owners(scene, "{a}", "{b}", stranger) == 1
         assert await read_counter(client, "colocated_slots") == 2
+
+    play_colocating(scenario)
+
+
+def test_the_keys_of_a_slot_that_moves_during_a_check_are_no_strays() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        platform = scene.cluster.platform
+        entry = Address(scene.master.host, platform.port)
+        await client.call("MSET", "{a}", 0, "{b}", 0)
+        with closing(NodePool(platform.connector, entry, Credentials(), 5)) as pool:
+            earlier = await pool.survey()
+            await increment(client, 6, "{a}", "{b}")
+            assert count_owners(scene, "{a}", "{b}") == 1
+            assert await pool.find_strays(earlier) == {}
 
     play_colocating(scenario)
 

@@ -8,6 +8,7 @@ all. The number of keys is always known. Otherwise this costs nothing. Replies f
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.mode.commands.family import DISABLED, ClusterFamily, parse_slot
@@ -27,6 +28,8 @@ if TYPE_CHECKING:
 
 GROUP: Final = Group("cluster")
 
+SAMPLES: Final = 16  # keys of one database that estimate a slot's memory
+TOTAL_SAMPLES: Final = 32_768  # the same for all slots of a SLOT_MEMORY together
 KEYS: Final = b"key-count"
 # The other figures, in the order of the reply, with the words that enable them.
 METRICS: Final = (
@@ -142,9 +145,11 @@ class SlotStatsCommand(ClusterFamily):
         """Return the bytes of each slot, whatever ``cluster-slot-stats-enabled`` is."""
         if self._cluster is None:
             raise ReplyError(DISABLED)
-        return self._measure(b"memory-bytes", [parse_slot(word) for word in argv[2:]])
+        slots = [parse_slot(word) for word in argv[2:]]
+        # One large key often makes up most of a slot, and a few samples would miss it.
+        return self._measure(b"memory-bytes", slots, max(TOTAL_SAMPLES // len(slots), SAMPLES))
 
-    def _measure(self, metric: bytes, slots: list[int]) -> list[int]:
+    def _measure(self, metric: bytes, slots: list[int], samples: int = SAMPLES) -> list[int]:
         """Return the value of one metric for each slot."""
         stats = self._stats
         if metric == KEYS or metric == b"memory-bytes":
@@ -152,7 +157,8 @@ class SlotStatsCommand(ClusterFamily):
             for db in self.engine.keyspace.databases:
                 if db.count:
                     index = slot_index(db)
-                    find = index.count if metric == KEYS else index.allocated_size
+                    measure = partial(index.allocated_size, max_samples=samples)
+                    find = index.count if metric == KEYS else measure
                     values = [value + find(slot) for value, slot in zip(values, slots, strict=True)]
             return values
         assert stats is not None

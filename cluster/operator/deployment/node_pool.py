@@ -441,7 +441,8 @@ class NodePool:
         """Count the keys that masters have in slots they do not own, by slot and node ID.
 
         A master that has just lost slots may still be deleting their keys, so the count is repeated
-        until it stops falling.
+        until it stops falling. Slots that are moving atomically, or have changed their owner since
+        the survey, are left out: a router may move some at any time.
         """
         left = await self._count_strays(topology)
         while left:
@@ -450,7 +451,17 @@ class NodePool:
             left = await self._count_strays(topology)
             if total_keys(left) >= total_keys(before):
                 break
-        return left
+        if not left:
+            return {}
+        moving: set[int] = set()
+        for master in topology.masters():
+            moving.update(*(job.slots for job in await self.list_jobs(master) if job.is_active))
+        then, now = topology.effective_owners(), (await self.survey()).effective_owners()
+        return {
+            slot: counts
+            for slot, counts in left.items()
+            if slot not in moving and then.get(slot) == now.get(slot)
+        }
 
     async def _count_strays(self, topology: Topology) -> dict[int, dict[str, int]]:
         strays: dict[int, dict[str, int]] = {}

@@ -30,7 +30,7 @@ from sentrio.cluster.operator.deployment.sentinels import (
     list_shards,
 )
 from sentrio.cluster.operator.deployment.topology import Topology
-from sentrio.cluster.operator.tool.fixing import show_findings
+from sentrio.cluster.operator.tool.fixing import settle, show_findings
 from sentrio.cluster.operator.tool.membership import describe_line, describe_members
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply
@@ -40,6 +40,8 @@ from sentrio.node.protocol.slots import SLOTS
 
 MIN_NODE_TIMEOUT_MS: Final = 100
 """The lowest `cluster-node-timeout` that `set-timeout` accepts."""
+HANDOVER_SECONDS: Final = 1.0
+"""How long `check` waits for the nodes to agree, because a router may just have moved a slot."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +61,7 @@ class CheckRequest:
 
 async def check(pool: NodePool, request: CheckRequest, display: Display) -> tuple[Any, bool]:
     """Report all problems. Return the JSON document, and whether the cluster is healthy."""
-    topology = await pool.survey()
+    topology = await settle(pool, HANDOVER_SECONDS)
     show_nodes(topology, display)
     masters = [master for master in topology.masters() if master.me.slots]
     display.table(["shard of", "guarantee"], [[m.address, m.sync.describe()] for m in masters])

@@ -142,6 +142,16 @@ def test_memory(client: LocalClient) -> None:
     assert total == pytest.approx(100 * memory, rel=0.01)
 
 
+@pytest.mark.parametrize("position", [0, 1])
+def test_one_large_key_among_small_ones_counts_once(client: LocalClient, position: int) -> None:
+    """The hot key of a slot that a router wants to move is often a queue with a backlog."""
+    for n in range(600):
+        client("SET", f"{{{KEY}}}{n}", "x" * (1_000_000 if n == position else 1))
+    assert client("CLUSTER", "SLOT_MEMORY", key_slot(KEY.encode())) == [
+        pytest.approx(1_050_000, rel=0.05)
+    ]
+
+
 def test_order(client: LocalClient) -> None:
     first, second = sorted({key_slot(b"%d" % n) for n in range(50)} & set(range(8192)))[:2]
     names = {key_slot(b"%d" % n): f"{n}" for n in range(50)}
