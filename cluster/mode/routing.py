@@ -191,8 +191,9 @@ class Redirector:
     def _has_patterns(self, argv: list[bytes]) -> bool:
         """Return whether this node has all keys that the patterns of a SORT may name."""
         slot = key_slot(argv[1])
+        is_open = slot in self.state.migrating or slot in self.state.importing
         for pattern in find_patterns(argv):
-            if pattern_slot(pattern.prefix + b"*") != slot:
+            if is_open or pattern_slot(pattern.prefix + b"*") != slot:
                 return self.serves_all_keys()
         return True
 
@@ -348,7 +349,10 @@ class Redirector:
                         present += 1
         if target is not None and missing:
             # A router can follow ASK only with a request that leaves no state on its connection.
-            if multi_key or requests[0][0].name == b"watch" or session.gate & GATE_CACHING:
+            # Of a command that is being queued, the other keys are not known yet.
+            is_queued = session.transaction is not None and kind != TRANSACTION
+            is_stateful = requests[0][0].name == b"watch" or session.gate & GATE_CACHING != 0
+            if multi_key or is_queued or is_stateful:
                 self._report_split(session, slot)
             if present:
                 return TRY_AGAIN

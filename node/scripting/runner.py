@@ -439,6 +439,9 @@ class Runner:
         engine = self.engine
         client = self.client
         client.asking = run.asking
+        if run.asking and engine.tentative.is_open:
+            # The source has sent the script here for its declared keys, and may still have others.
+            client.asking = client.db is run.caller.db and _uses_declared_keys(run, command, argv)
         refusal = engine.guards.ask(STAGE_ROUTE, STAGE_ROUTE, client, command, argv)
         if engine.tentative.is_open:
             if refusal is None and not needs_other_shards(cluster, command.name, argv):
@@ -507,6 +510,15 @@ class Runner:
         assert run is not None
         run.stop = text
         run.script.machine.pause_at = 0
+
+
+def _uses_declared_keys(run: ScriptRun, command: Command, argv: list[bytes]) -> bool:
+    """Return whether a script has declared all keys of a request."""
+    declared = run.argv[3 : 3 + run.key_count]
+    try:
+        return all(argv[at] in declared for at in command.key_positions(argv))
+    except ValueError:
+        return True  # the command refuses the request
 
 
 def explain_failure(script: Script, failure: Failure) -> bytes:

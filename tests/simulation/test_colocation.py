@@ -115,10 +115,10 @@ def test_nothing_moves_while_an_operator_has_a_slot_open() -> None:
 def test_a_group_is_not_split_for_a_later_partner() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         await increment(client, 5, "{a}", "{b}")
-        stranger = "{c}" if count_owners(scene, "{a}", "{c}") == 2 else "{d}"
+        partner = "{c}" if count_owners(scene, "{a}", "{c}") == 2 else "{d}"
         for key in ("{a}", "{b}"):
-            await increment(client, 5, key, stranger)
-        assert count_owners(scene, "{a}", "{b}", stranger) == 1
+            await increment(client, 5, key, partner)
+        assert count_owners(scene, "{a}", "{b}", partner) == 1
         assert await read_counter(client, "colocated_slots") == 2
 
     play_colocating(scenario)

@@ -80,6 +80,39 @@ def test_a_request_within_the_open_slot_is_served(words: tuple[Word, ...]) -> No
     play(scenario)
 
 
+@pytest.mark.parametrize("first", [0, 1], ids=["moved key first", "moved key last"])
+@pytest.mark.parametrize("kind", ["MULTI", "EVAL", "EVAL in MULTI"])
+def test_separate_commands_see_the_keys_on_both_nodes(kind: str, first: int) -> None:
+    keys = [STILL_KEYS[first], STILL_KEYS[1 - first]]
+    script = "return {redis.call('GET', KEYS[1]), redis.call('GET', ARGV[1])}"
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await scene.cluster.call(scene.master, *await open_slot(scene.cluster), STILL_KEYS[0])
+        with trio.fail_after(4):
+            if kind == "EVAL":
+                found = await client.call("EVAL", script, 1, *keys)
+            elif kind == "MULTI":
+                reads = [("GET", key) for key in keys]
+                *_, found = await client.pipeline([("MULTI",), *reads, ("EXEC",)])
+            else:
+                run: list[Word] = ["EVAL", script, 1, *keys]
+                *_, (found,) = await client.pipeline([("MULTI",), run, ("EXEC",)])
+        assert found == keys
+        await check_finished(scene.cluster)
+
+    play(scenario)
+
+
+def test_a_pattern_of_sort_sees_the_keys_on_both_nodes() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.call("RPUSH", "{b}numbers", 0, 1)
+        await scene.cluster.call(scene.master, *await open_slot(scene.cluster), STILL_KEYS[0])
+        with trio.fail_after(4):
+            assert await client.call("SORT", "{b}numbers", "GET", "{b}still*") == [*STILL_KEYS[:2]]
+
+    play(scenario)
+
+
 def test_a_slot_that_is_only_importing_blocks_nothing() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         await open_slot(scene.cluster)

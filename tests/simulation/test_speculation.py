@@ -224,7 +224,7 @@ def test_a_script_that_waits_for_no_reply_still_pauses(monkeypatch: pytest.Monke
 
 def test_script_kill_ends_the_oldest_script_of_a_batch_and_no_other_request() -> None:
     endless = "while redis.call('INCR', KEYS[1]) do redis.call('PING') end"
-    patient = "repeat redis.call('PING') until redis.call('TIME')[1] + 0 > ARGV[1] + 0 return 1"
+    brief = "repeat redis.call('PING') until redis.call('TIME')[1] + 0 > ARGV[1] + 0 return 1"
 
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         async def kill() -> None:
@@ -236,7 +236,7 @@ def test_script_kill_ends_the_oldest_script_of_a_batch_and_no_other_request() ->
         requests: list[list[Word]] = [
             ["MSET", "{a}", 1, "{b}", 1],
             ["EVAL", endless, 2, "{a}", "{b}"],
-            ["EVAL", patient, 2, "{c}", "{d}", now],
+            ["EVAL", brief, 2, "{c}", "{d}", now],
         ]
         with trio.fail_after(3):
             async with trio.open_nursery() as nursery:

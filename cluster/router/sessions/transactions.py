@@ -302,7 +302,7 @@ class _TransactionPlan:
             for queued in self._queue:
                 lock_keys(execution, queued.command, queued.argv)
         if self.is_watched:
-            execution.may_speculate = False  # checking the watches ends them, so nothing may restart
+            execution.may_speculate = False  # a second attempt could not check the watches
             null = reply_with(encode(NULL_ARRAY, execution.context.protocol))
             if self.has_checked_watches:
                 return null  # the keys may have changed between the attempts

@@ -147,9 +147,10 @@ def test_one_large_key_among_small_ones_counts_once(client: LocalClient, positio
     """The hot key of a slot that a router wants to move is often a queue with a backlog."""
     for n in range(600):
         client("SET", f"{{{KEY}}}{n}", "x" * (1_000_000 if n == position else 1))
-    assert client("CLUSTER", "SLOT_MEMORY", key_slot(KEY.encode())) == [
-        pytest.approx(1_050_000, rel=0.05)
-    ]
+    sizes = client("CLUSTER", "SLOT_MEMORY", SLOT)
+    assert isinstance(sizes, list)
+    assert isinstance(sizes[0], int)
+    assert 1_000_000 < sizes[0] < 1_100_000
 
 
 def test_order(client: LocalClient) -> None:
