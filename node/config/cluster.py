@@ -170,11 +170,11 @@ CLUSTER: Final[list[Directive]] = [
         "for no limit.",
     ),
     Memory(
-        "cluster-transaction-max-bytes",
-        64 * 1024 * 1024,
-        1024,
-        INT64_MAX,
-        "The size of the largest value that a command may move between shards.",
+        "cluster-transaction-chunk-size",
+        128 * 1024,
+        128,
+        256 * 1024,  # two chunks fit the lowest `proto-max-bulk-len` and query buffer limit
+        "A larger value moves between shards in chunks of about this size.",
     ),
     Text(
         "cluster-announce-ip",

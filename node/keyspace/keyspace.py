@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from typing import Final
 
 from sentrio.node.keyspace.data_type import TypeRegistry
 from sentrio.node.keyspace.database import Database
@@ -54,6 +55,10 @@ class KeyspaceStatistics:
         self.defrag_ns = 0  # the time spent on it
         self.current_defrag_ns = 0  # the same for the running pass
         self.defrag_effort = 0  # the running pass's share of the time, in percent
+
+
+STAGED_PREFIX: Final = b"sentrio-staged:"
+"""Begins the temporary keys in which transactions build large values. These have no events."""
 
 
 class Keyspace:
@@ -266,6 +271,8 @@ class Keyspace:
 
     def emit(self, db: Database, key: bytes, event_class: int, event: bytes) -> None:
         """Pass on a keyspace event. Callers test `notify_flags` first, which is cheaper."""
+        if key.startswith(STAGED_PREFIX):
+            return
         if self.undo_log is not None:
             self.undo_log.hold_event(db, key, event_class, event)
             return

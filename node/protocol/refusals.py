@@ -98,10 +98,13 @@ SHARD_DENIES_LOGIN: Final = (
 
 # Requests with keys in several slots.
 
-VALUE_TOO_LARGE_TO_MOVE: Final = (
-    b"REFUSED The command has to move or copy a value of more than cluster-transaction-max-bytes "
-    b"(%d) between shards. Nothing was changed. Give the keys the same hash tag, or raise that "
-    b"limit."
+RESERVED_KEY: Final = (
+    b"REFUSED The key '%b' has a name that is reserved for large values on their way between "
+    b"shards. Nothing was changed. Rename that key."
+)
+VALUE_NOT_REBUILT: Final = (
+    b"REFUSED A large value cannot move to another shard, because the '%b' that recreates it fails "
+    b"there. Nothing was changed. Give the keys the same hash tag."
 )
 NOT_A_STEP: Final = b"REFUSED '%b' cannot be a step of a transaction"
 DECISION_LOST: Final = (

@@ -36,7 +36,7 @@ OWN = {
     "busy-poll-us",
     *("slow-read-threshold", "slow-read-max-children", "slow-read-max-memory"),
     *("metrics-port", "metrics-bind"),
-    *("cluster-announce-for", "cluster-transaction-max-bytes", "cluster-open-slot-timeout"),
+    *("cluster-announce-for", "cluster-transaction-chunk-size", "cluster-open-slot-timeout"),
     *("cluster-secret", "cluster-previous-secret", "cluster-secret-optional"),
     *("cluster", "router-timeout", "router-order"),
     "router-patience",  # retired: ok

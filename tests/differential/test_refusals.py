@@ -97,10 +97,7 @@ def test_refusals_are_defined_in_one_place(texts: list[tuple[Path, bytes]]) -> N
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    directives = (
-        *("--cluster-transaction-max-bytes", "1mb"),
-        *("--client-output-buffer-limit", "normal 4mb 0 0"),
-    )
+    directives = "--client-output-buffer-limit", "normal 4mb 0 0"
     with make_cluster([OURS, OURS], directives=directives) as formed:
         yield formed.form(2)
 
@@ -118,8 +115,6 @@ REFUSED: Final = [
     ["SELECT", "1"],
     ["MOVE", "a", "1"],
     ["COPY", "a", "{a}2", "DB", "1"],
-    ["RENAME", "a", "b"],
-    ["EVAL", "return redis.call('RENAME', KEYS[1], KEYS[2])", "2", "a", "b"],
     ["EVAL", "return redis.call('MOVE', KEYS[1], 1)", "1", "{a}"],
     ["EVAL", "return redis.call('SWAPDB', 0, 1)", "0"],
     ["FT.CONFIG", "SET", "TIMEOUT", "1"],

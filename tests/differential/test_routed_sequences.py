@@ -47,7 +47,10 @@ Oracles = dict[bool, ServerProcess]
 
 @pytest.fixture(scope="module", params=[pytest.param(1, id="ranges"), long(64, name="stripes")])
 def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    with make_cluster([OURS] * 3, directives=[*SMALL, "--cluster-databases", "16"]) as cluster:
+    directives = [*SMALL, "--cluster-databases", "16"]
+    if request.param > 1:  # in this layout, most values move in chunks
+        directives += ["--cluster-transaction-chunk-size", "128"]
+    with make_cluster([OURS] * 3, directives=directives) as cluster:
         yield cluster.form([5504, 5440, 5440], stripes=request.param)
 
 

@@ -8,6 +8,9 @@ from collections.abc import Callable
 import pytest
 
 from sentrio.cluster.machine.transactions import messages
+from sentrio.cluster.mode.transactions.transfers import WHOLE
+from sentrio.node.keyspace.keyspace import STAGED_PREFIX
+from sentrio.node.protocol.resp import encode_request
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster, ServerProcess, wait_until
 from tests.conftest import require_newest, require_oracle, require_valkey
@@ -20,6 +23,8 @@ local one, other = redis.call('GET', KEYS[1]), redis.call('GET', KEYS[2])
 redis.call('SET', KEYS[1], other)
 redis.call('SET', KEYS[2], one)
 """
+LONG_LIST = [b"%d" % number for number in range(1_000)]
+LONG_TEXT = b"".join(LONG_LIST)
 # {b} and {c} are in the first shard, and {a} is in the second. Each is the decider at times.
 REQUESTS = [
     ("MSET", "{b}one", 1, "{c}two", 2, "{a}three", 3),
@@ -31,6 +36,12 @@ REQUESTS = [
     ("SUNIONSTORE", "{c}set", "{a}set", "{b}none"),
     ("RENAME", "{b}five", "{c}five"),
     ("RENAME", "{a}four", "{b}four"),
+    # These values move in chunks.
+    ("RPUSH", "{a}long", *LONG_LIST),
+    ("EXPIRE", "{a}long", 10_000),
+    ("RENAME", "{a}long", "{b}long"),
+    ("SET", "{a}text", LONG_TEXT),
+    ("COPY", "{a}text", "{c}text"),
     # These run at one node, and are logged with keys in several slots.
     ("MSET", "{b}six", 6, "{c}seven", 7, "{c}eight", 8),
     ("DEL", "{c}seven", "{b}six"),
@@ -47,6 +58,8 @@ DATA = {
     b"{b}eight": b"8",
     b"{b}list": [b"x"],
     b"{c}set": [b"1", b"2"],
+    b"{b}long": LONG_LIST,
+    b"{c}text": LONG_TEXT,
 }
 
 
@@ -77,6 +90,8 @@ def test_a_real_server_has_what_is_committed_and_nothing_that_is_prepared(
     directives = "--appendonly", "yes", "--appendfsync", "always", "--repl-diskless-sync-delay", "0"
     with Cluster.of([node_command(), node_command(), command], *directives) as cluster:
         master, decider, replica = cluster.form(2, {2: 0}).nodes
+        for node in (master, decider):
+            node.call("CONFIG", "SET", "cluster-transaction-chunk-size", 512)
         for request in REQUESTS:
             cluster.router.call(*request)
 
@@ -85,6 +100,11 @@ def test_a_real_server_has_what_is_committed_and_nothing_that_is_prepared(
         locks, slots = {key_slot(b"{b}"): True}, [key_slot(b"{a}")]
         prepare = messages.make_request(b"t", messages.TRY, locks, messages.PREPARE, slots, True)
         messages.add_step(prepare, messages.CONTEXT, [b"0", b"2"])
+        name = STAGED_PREFIX + b"{b}"
+        chunk = WHOLE + encode_request([b"RPUSH", name, b"staged"])
+        messages.add_step(prepare, messages.STAGE, [b"0", chunk, name, b"0"])
+        messages.add_step(prepare, messages.GIVE, [b"{b}new", messages.RECEIVED + b"0:" + name])
+        messages.add_step(prepare, messages.ADOPT, [b"{b}new", b"0"])
         messages.add_step(prepare, messages.DEFER, [b"SET", b"{b}one", b"prepared"])
         master.call(*prepare)
         wait_until(lambda: read_data(replica, is_replica=True) == DATA, "the replica's data")
@@ -110,5 +130,5 @@ def test_a_real_server_has_what_is_committed_and_nothing_that_is_prepared(
         assert read_data(replica, is_replica=True) == DATA
 
         master.call(*messages.make_request(b"t", messages.MORE, {}, messages.COMMIT, [], True))
-        committed = DATA | {b"{b}one": b"prepared"}
+        committed = DATA | {b"{b}one": b"prepared", b"{b}new": [b"staged"]}
         wait_until(lambda: read_data(replica, is_replica=True) == committed, "the commit")

@@ -6,6 +6,8 @@ those tagged a and d to the second.
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from typing import Final
@@ -17,13 +19,14 @@ from sentrio.cluster.machine.transactions.participant import MAX_OPEN_MS
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
+from sentrio.node.client.info import parse_info
 from tests.simulation.everything import Node
 from tests.simulation.test_cross_slot import get_participant
 from tests.simulation.test_exactly_once import Pipeline, Scene, count_calls, play
 from tests.workload.platform import Process
 
-# With this, any request fails that copies or moves one of the large keys.
-NO_COPIES: Final = "cluster-transaction-max-bytes 8kb"
+# With this, the large keys can move only in chunks.
+SMALL_CHUNKS: Final = "cluster-transaction-chunk-size 8kb"
 LARGE: Final = [b"member %d" % number for number in range(2_000)]
 # Takes the name of a queue from KEYS[1], announces that, and pushes a job there.
 DISPATCH: Final = """
@@ -51,6 +54,15 @@ def count_requests(scene: Scene) -> int:
     commands = scene.master.engine.table.commands[b"cluster"].subcommands
     assert commands is not None
     return commands[b"transaction_ro"].calls
+
+
+async def count_traffic(scene: Scene) -> int:
+    """Return how many bytes the masters have received and logged."""
+    total = 0
+    for master, _ in scene.cluster.shards:
+        info = parse_info(await scene.cluster.call(master, "INFO", "stats", "replication"))
+        total += int(info["total_net_input_bytes"]) + int(info["master_repl_offset"])
+    return total
 
 
 def list_keys(node: Process) -> list[bytes]:
@@ -92,7 +104,7 @@ def test_keys_of_one_shard_need_no_transaction() -> None:
         assert await client.call("WAIT", 1, 0) == 1
         assert b"{c}set" in list_keys(scene.replica)
 
-    play(scenario, NO_COPIES)
+    play(scenario, SMALL_CHUNKS)
 
 
 @pytest.mark.parametrize("is_queued", [False, True])
@@ -147,6 +159,15 @@ def test_small_changes_and_reads_move_no_large_key() -> None:
                 ("SADD", "{c}few", LARGE[7], "other"),
             ]
         )
+        document = json.dumps({"n": 0, "members": [member.decode() for member in LARGE]})
+        for tag in "ab":
+            await client.call("JSON.SET", f"{{{tag}}}json", "$", document)
+            log = f"{{{tag}}}log"
+            await client.pipeline([("XADD", log, n, "f", "v" * 200) for n in range(1, 100)])
+            await client.call("XGROUP", "CREATE", log, "g", 0)
+        await client.call("SET", b"{b}" + LARGE[0], "top")
+        streams = "STREAMS", "{a}log", "{b}log", ">", ">"
+        first = [[b"{a}log", [[b"1-0", [b"f", b"v" * 200]]]]]
         take = "return redis.call('ZINCRBY', KEYS[2], 1, redis.call('LPOP', KEYS[1]))"
         checks: list[tuple[Sequence[Word], Reply]] = [
             (("EVAL", take, 2, "{b}jobs", "{a}ranks"), b"3"),
@@ -158,13 +179,77 @@ def test_small_changes_and_reads_move_no_large_key() -> None:
             (("ZRANGESTORE", "{c}top", "{a}ranks", -1, -1), 1),
             (("ZRANGE", "{c}top", 0, -1), [LARGE[0]]),
             (("SCARD", "{a}set"), len(LARGE)),
+            (("RENAMENX", "{a}set", "{b}set"), 0),
+            (("COPY", "{a}set", "{b}set"), 0),
+            (("SORT", "{a}ranks", "BY", "nosort", "LIMIT", 0, 1, "DESC", "GET", "{b}*"), [b"top"]),
+            (("JSON.MSET", "{a}json", "$.n", 1, "{b}json", "$.n", 2), b"OK"),
+            (("JSON.MGET", "{a}json", "{b}json", "{c}none", "$.n"), [b"[1]", b"[2]", None]),
+            (("XREAD", "MAXCOUNT", 1, "STREAMS", "{a}log", "{b}log", 0, 0), first),
+            (("XREADGROUP", "GROUP", "g", "me", "MAXSIZE", 1, *streams), first),
         ]
         for request, reply in checks:
+            before = await count_traffic(scene)
             assert await client.pipeline([request]) == [reply], request
-        (error,) = await client.pipeline([("SUNIONSTORE", "{c}all", "{a}set", "{b}set")])
-        assert "cluster-transaction-max-bytes" in error.text
+            assert await count_traffic(scene) - before < 5_000, request
+        before = await count_traffic(scene)
+        assert await client.call("SUNIONSTORE", "{c}all", "{a}set", "{b}set") == len(LARGE)
+        assert await count_traffic(scene) - before > 20_000
 
-    play(scenario, NO_COPIES)
+    play(scenario, SMALL_CHUNKS)
+
+
+async def compare_with_one_shard(client: AsyncConnection, requests: Sequence[str]) -> None:
+    """Check that requests for the keys X, Y and Z get equal replies in three slots and in one."""
+    layouts = {"X": "{a}1", "Y": "{b}2", "Z": "{d}3"}, {"X": "{c}1", "Y": "{c}2", "Z": "{c}3"}
+    for request in requests:
+        pipelines = [
+            [[keys.get(word, word) for word in line.split()] for line in request.split(";")]
+            for keys in layouts
+        ]
+        spread, together = [repr(await client.pipeline(each)) for each in pipelines]
+        assert re.sub("{[abd]}", "{c}", spread) == together, request
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_the_limits_of_a_read_apply_to_all_its_streams(protocol: int) -> None:
+    requests = [f"XADD {key} {n} f {'v' * n}" for key in "XYZ" for n in range(1, 30)]
+    requests += [f"XGROUP CREATE {key} g 0" for key in "XYZ"]
+    for size in (1, *range(43, 58), 100):
+        requests.append(f"XREAD MAXSIZE {size + 30} STREAMS X Y Z 28 27 0")
+    for limit in ("MAXCOUNT 1", "MAXCOUNT 5 COUNT 2", "MAXCOUNT 3 MAXSIZE 60", "MAXSIZE 1"):
+        requests += [f"XREAD {limit} STREAMS X Y Z {ids}" for ids in ("27 0 0", "+ $ +", "0 0 bad")]
+        for ids in ("0 > >", "> > >", "99 99 0", "> 0 >", "> > bad"):
+            requests.append(f"XREADGROUP GROUP g c{len(limit)} {limit} STREAMS X Y Z {ids}")
+        requests += [f"XPENDING {key} g; XGROUP CREATECONSUMER {key} g c{len(limit)}" for key in "XYZ"]
+    requests += ["XREAD MAXCOUNT 1 COUNT 2 STREAMS X Y 0 0", "XREAD MAXCOUNT 9 STREAMS X Y 99 99"]
+    requests += ["SET Z text", "XREAD MAXCOUNT 1 STREAMS X Y Z 0 0 0"]
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.call("HELLO", protocol)
+        await compare_with_one_shard(client, requests)
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("padding", [0, 2_000], ids=["small", "large"])
+def test_json_mset_changes_all_documents_or_none(padding: int) -> None:
+    document = '{"n":0,"in":{"n":0},"pad":"%s"}' % ("x" * padding)
+    changes = [
+        *("X $.n 1 Y $.n 2", "X $.n 3 Y $.n bad", "X $.n 4 Z $.n 5 Y $.n bad", "X $.n 6 Y $[ 7"),
+        *("X $.in 8 Y $.n 9 X $.in.n 10", "X $.n 11 Y $.n", "Z $ {} Z $.n 12 X $.n 13"),
+        "Z $ {} Y $.in.n 14",
+    ]
+    requests = [f"JSON.SET {key} $ {document}" for key in "XY"]
+    for change in changes:
+        requests.append(f"JSON.MSET {change}; JSON.MGET X Y Z $..n")
+        edit = "JSON.NUMINCRBY X $.n 100"
+        requests.append(f"MULTI; {edit}; JSON.MSET {change}; {edit}; JSON.MGET Z Y X $..n; EXEC")
+    requests += ["DEL Z; RPUSH Z 1; JSON.MSET X $.n 15 Z $ 1; JSON.MGET Z X .n; JSON.MGET X Y $["]
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await compare_with_one_shard(client, requests)
+
+    play(scenario)
 
 
 @pytest.mark.parametrize("observer", ["KEYS", "SAVE", "BGREWRITEAOF"])
@@ -302,7 +387,7 @@ def test_commands_that_read_one_large_key_are_interleaved() -> None:
         assert await client.pipeline(requests) == [3] * 12
         assert count_requests(scene) - before < 12
 
-    play(scenario, NO_COPIES)
+    play(scenario, SMALL_CHUNKS)
 
 
 def test_info_names_the_keys_that_cross_shards() -> None:
@@ -321,14 +406,13 @@ def test_info_names_the_keys_that_cross_shards() -> None:
 
 def test_a_refused_request_does_not_fail_its_batch() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
-        await client.pipeline([("SADD", key, *LARGE) for key in ("{a}set", "{b}set")])
         transfer: Pipeline = [("MULTI",), ("INCR", "{a}"), ("INCR", "{b}"), ("EXEC",)]
-        union: Pipeline = [("SUNIONSTORE", "{c}all", "{a}set", "{b}set")]
-        replies = await send_together(scene, [transfer, transfer, union, transfer, transfer])
+        refused: Pipeline = [("EVAL", "redis.call('MIGRATE', 'x', 1, KEYS[1], 0, 1)", 2, "a", "b")]
+        replies = await send_together(scene, [transfer, transfer, refused, transfer, transfer])
         assert isinstance(replies.pop(2), ErrorReply)
         assert sorted(replies) == [[count, count] for count in range(1, 5)]
 
-    play(scenario, NO_COPIES)
+    play(scenario)
 
 
 def test_a_pipeline_over_two_shards_takes_few_transactions() -> None:

@@ -72,6 +72,7 @@ class BackupClient(ShopClient):
         order.outcome, order.answered_at = Outcome.ACKNOWLEDGED, trio.current_time()
         order.found = {key: len(values.get(key, ())) for key in shop.lists}
         order.found[shop.queue] += order.found.pop(shop.done)
+        order.found[shop.shelves[0]] = sum([order.found.pop(key) for key in shop.shelves])
         order.counters = {key: int(values.get(key, 0)) for key in shop.accounts}
 
 

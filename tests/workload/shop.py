@@ -46,12 +46,14 @@ class Shop:
         self.bank = name(b"{a}ann", b"{a}abe", b"{b}bob", b"{b}bea", b"{c}cy", b"{c}cat")
         self.stock, *self.sold = name(b"{b}stock", b"{a}sold", b"{b}sold", b"{c}sold")
         self.queue, self.done = name(b"{b}orders", b"{a}shipped")
+        # A journal that moves from one of these keys to another with each of its tokens.
+        self.shelves = name(b"{a}shelf", b"{b}shelf", b"{c}shelf")
         # One pipeline increments these in order. A failed one may skip some.
         self.stations = name(b"{a}gate", b"{b}hall", b"{c}yard", b"{a}dock", b"{b}road", b"{a}door")
         self.unfinished_passes = 0
         self.station_counts: list[list[int]] = []  # each from the last station to the first
         self.accounts = [*self.bank, self.stock, *self.sold]
-        self.lists = [*map(name_journal, self.accounts), self.queue, self.done]
+        self.lists = [*map(name_journal, self.accounts), self.queue, self.done, *self.shelves]
         self.history: list[Order] = []
         self.deliveries: list[bytes] = []
         self.sums: list[tuple[Order, int]] = []  # of all counters, by MGET
@@ -68,6 +70,10 @@ class Shop:
         # Moves keep the order, so the queue and its successor are one list that only grows.
         journals = {**lists, self.queue: lists[self.done] + lists[self.queue]}
         del journals[self.done]
+        full = [tokens for key in self.shelves if (tokens := journals.pop(key))]
+        if len(full) > 1:
+            raise Broken(f"a RENAME has left both its keys: {full}")
+        journals[self.shelves[0]] = full[0] if full else []
         model: Counter[bytes] = Counter()
         for order in find_serial_order(self.history, journals):
             assert isinstance(order, Order)

@@ -29,6 +29,24 @@ return {lengths[1], lengths[2], source, target}
 """
 # The same for a script that declares only its first key, and finds the others among ARGV.
 UNDECLARED_TRANSFER: Final = b"local KEYS = {KEYS[1], ARGV[4], ARGV[5], ARGV[6]}" + TRANSFER
+# Moves the list in one of KEYS to KEYS[1] by the command ARGV[2], and appends ARGV[1], first if
+# ARGV[3] is 1. Returns the list's former length.
+RESHELVE: Final = b"""
+local length = 0
+for at = 2, #KEYS do
+    if redis.call('EXISTS', KEYS[at]) == 1 then
+        if ARGV[3] == '1' then length = redis.call('RPUSH', KEYS[at], ARGV[1]) end
+        if ARGV[2] == 'SORT' then
+            redis.call('SORT', KEYS[at], 'BY', 'nosort', 'STORE', KEYS[1])
+        else
+            redis.call(ARGV[2], KEYS[at], KEYS[1])
+        end
+        redis.call('DEL', KEYS[at])
+    end
+end
+if length == 0 then length = redis.call('RPUSH', KEYS[1], ARGV[1]) end
+return length - 1
+"""
 LENGTHS: Final = b"""
 local lengths = {}
 for at, key in ipairs(KEYS) do lengths[at] = redis.call('LLEN', key) end
@@ -62,7 +80,7 @@ class ShopClient(Client):
         if router is not None:
             self._actions |= {self._add_up: 1, self._produce: 2, self._consume: 2}
             self._actions |= {self._transfer_score: 1, self._add_up_scores: 1}
-            self._actions |= {self._pass_stations: 1, self._count_stations: 1}
+            self._actions |= {self._pass_stations: 1, self._count_stations: 1, self._reshelve: 2}
 
     def _filter(self, keys: Sequence[bytes], tag: bytes) -> list[bytes]:
         """Return the keys that this client can use together."""
@@ -187,6 +205,18 @@ class ShopClient(Client):
         reply = await self._request(link, tag, order, [("ZUNION", len(keys), *keys, "WITHSCORES")])
         if reply and reply != [b"score", b"0"]:
             raise Broken(f"{order} is not of one instant: it is answered with {reply!r}")
+
+    async def _reshelve(self, link: Link, tag: bytes) -> None:
+        """Move a whole value between shards, which some deployments do in tiny chunks."""
+        draw, shelves = self._draw, self._shop.shelves
+        name = draw.choice(["RENAME", "COPY", "SORT"])
+        order = self._begin_order(link, f"EVAL with {name}")
+        order.appends = shelves[:1]
+        request: list[Word] = ["EVAL", RESHELVE, len(shelves), *draw.sample(shelves, len(shelves))]
+        request += [order.token, name, draw.randrange(2)]
+        reply = await self._request(link, tag, order, [request])
+        if reply is not None:
+            order.found = {shelves[0]: reply}
 
     async def _pass_stations(self, link: Link, tag: bytes) -> None:
         shop = self._shop

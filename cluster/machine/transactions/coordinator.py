@@ -36,7 +36,6 @@ from sentrio.cluster.machine.transactions.messages import (
     DEFER,
     DONE,
     ENDING_INDEX,
-    FETCH,
     FIRST_REPLY,
     GIVE,
     KEEP,
@@ -50,6 +49,7 @@ from sentrio.cluster.machine.transactions.messages import (
     REFUSED,
     RELEASE,
     SLOT_COUNT,
+    STAGE,
     STEP_CROWDED,
     STEP_TICKET,
     TIME,
@@ -64,7 +64,6 @@ from sentrio.cluster.machine.transactions.messages import (
 )
 from sentrio.cluster.machine.transactions.steps import (
     CLAIM,
-    CLAIM_REPLY,
     COMMITTING,
     PINNED,
     Execution,
@@ -415,9 +414,8 @@ class Coordinator(Execution):
         self, shard: _Shard, ending: bytes, slots: list[int], first_mode: bytes = TRY
     ) -> Message:
         mode = MORE if shard.is_open else first_mode
-        argv = make_request(
-            self.txid, mode, shard.missing, ending, slots, ending in (PREPARE, COMMIT)
-        )
+        is_logged = ending in (PREPARE, COMMIT) or any(step.kind == STAGE for step in shard.steps)
+        argv = make_request(self.txid, mode, shard.missing, ending, slots, is_logged)
         if self._is_time_fixed and self._time:
             add_step(argv, TIME, [b"%d" % self._time])
         if WHOLE_SHARD in shard.missing:
@@ -476,10 +474,9 @@ class Coordinator(Execution):
             for step in shard.sent:
                 is_crowded |= step.may_offload and step.reply.startswith(STEP_CROWDED)
                 if step.may_offload and step.reply.startswith(STEP_TICKET):
-                    delivery = CLAIM if step.kind == FETCH else CLAIM_REPLY
                     ticket = step.reply[len(STEP_TICKET) : -2]
                     steps.append(step)
-                    messages.append(Message(delivery, shard.node, shard.slot, [ticket]))
+                    messages.append(Message(CLAIM, shard.node, shard.slot, [ticket]))
         if messages:
             yield messages
         for step, message in zip(steps, messages, strict=True):

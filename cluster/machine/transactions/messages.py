@@ -38,7 +38,7 @@ CONTEXT: Final = b"AS"  # database and protocol of the next steps; user and pass
 # that has already written.
 OOM_CONTEXT: Final = b"AS_OOM"
 SLOT_COUNT: Final = b"SLOTS"  # how many slots the coordinator thinks the shard has
-GIVE: Final = b"GIVE"  # another shard's key for the next command, and the chunks of its FETCH
+GIVE: Final = b"GIVE"  # another shard's key for the next command, and its value (see below)
 USE: Final = b"USE"  # keys of this shard that the next command uses without naming them
 # Steps with a reply.
 # Checks a command's rights, and replies as the command does without data. For a script, it replies
@@ -46,16 +46,22 @@ USE: Final = b"USE"  # keys of this shard that the next command uses without nam
 CHECK: Final = b"CHECK"
 READ: Final = b"READ"  # a command that changes nothing
 WRITE: Final = b"WRITE"  # a command for one slot, executed now and undone if need be
-# A key's deadline and value, or null. After the key may come a number of bytes: a larger value
-# stays where it is, and the reply is its size.
+TRIAL: Final = b"TRIAL"  # the same, but undone at once. It tells whether the command would fail
+# A key's value, or null. After the key may come a number of bytes. A value that is larger than
+# that, or than a chunk, stays where it is, and the reply is its size.
 FETCH: Final = b"FETCH"
 APPLY: Final = b"APPLY"  # a command for several slots that changes nothing
 # Any command for several slots. Its changes of this shard's keys are kept. The reply has the
 # command's encoded reply and, for each given key that has changed, an array of the key, its
-# database, what FETCH would return or an empty string, and its events. If a module's command has
-# used keys that were not provided, the reply has null and these keys instead.
+# database, its value and its events. So it has for a key of this shard whose value is large. If a
+# module's command has used keys that were not provided, the reply has null and these keys instead.
 EXPORT: Final = b"EXPORT"
 ADOPT: Final = b"ADOPT"  # a key, its database and its events from an EXPORT, after a GIVE
+# The number of a chunk, counted from 0, a source, and the name that the receiver gives the value.
+# The reply is that chunk, or after the last one the value's deadline, which is 0 if it has none.
+SEND: Final = b"SEND"
+RECEIVE: Final = b"RECEIVE"  # the number of a chunk, the chunk, and the name of a command's input
+STAGE: Final = b"STAGE"  # the same for a temporary key, and its database. The node logs the chunk
 DEFER: Final = b"DEFER"  # a command that is executed at the commit
 # Wraps the kind and the words of a step that changes nothing. If that is slow, a child executes it,
 # and the reply is a ticket, or the error that all children are busy (`node/engine/proxies.py`).
@@ -80,7 +86,15 @@ IS_ELSEWHERE: Final = "elsewhere"  # the node cannot answer for that slot
 
 GRANTED: Final = b">2\r\n+granted\r\n+"  # the push message, followed by the ID and CRLF
 
-EXISTING: Final = b"?"  # stands for the value of a given key that is only overwritten
+# A value in a step is empty if the key does not exist. A small one is its deadline, a colon and its
+# DUMP payload. Otherwise it is, or begins with, one of these.
+EXISTING: Final = b"?"  # it does not matter to the command, which overwrites or only moves it
+KEY_SOURCE: Final = b"k"  # a source for SEND: the key that follows has the value
+RESULT_SOURCE: Final = b"r"  # another one: an EXPORT has kept it, under the number that follows
+RECEIVED: Final = b"@"  # it has been sent here. Its deadline, a colon and its name follow
+
+# Commands that give their second key the value of their first, whatever that is.
+MOVING_COMMANDS: Final = (b"rename", b"renamenx", b"copy")
 
 # Positions in a request's arguments.
 ENDING_INDEX: Final = 6
@@ -94,6 +108,10 @@ class StepRefused(Exception):
     def __init__(self, wire: bytes) -> None:
         super().__init__(wire)
         self.wire = wire
+
+
+class TransferFailed(Exception):
+    """A value that was being sent is gone. Another attempt may succeed."""
 
 
 class TransactionRequest:
@@ -130,6 +148,11 @@ class TransactionRequest:
             at = end
 
     @property
+    def may_log(self) -> bool:
+        """Whether the participant may have to log something for it."""
+        return self.ending in (PREPARE, COMMIT) or any(kind == STAGE for kind, _ in self.steps)
+
+    @property
     def only_locks(self) -> bool:
         """Whether it takes or releases shared locks, and does nothing else."""
         return not self.steps and self.ending in (KEEP, RELEASE) and not any(self.locks.values())
@@ -140,6 +163,8 @@ def is_overwritten(name: bytes, flags: Sequence[str]) -> bool:
 
     Only the key's existence then matters, so its value does not have to move.
     """
+    if name == b"renamenx":
+        return "OW" in flags
     # SINTERSTORE declares that it reads its destination, too.
     return "update" in flags and ("OW" in flags or name == b"sinterstore")
 

@@ -154,7 +154,7 @@ class ParticipantDriver(Protocol):
     ) -> bool:
         """Execute steps, and append their replies. Raises StepRefused.
 
-        Return False if the coordinator's slot map is out of date.
+        Return False if the coordinator's slot map is out of date, or another attempt is needed.
         """
 
     def commit(

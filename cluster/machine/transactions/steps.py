@@ -20,7 +20,15 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator
 from typing import Final
 
-from sentrio.cluster.machine.transactions.messages import ADOPT, CHECK, DEFER, EXPORT, GIVE, WRITE
+from sentrio.cluster.machine.transactions.messages import (
+    ADOPT,
+    CHECK,
+    DEFER,
+    EXPORT,
+    GIVE,
+    STAGE,
+    WRITE,
+)
 from sentrio.cluster.machine.transactions.turns import MESSAGES, OutOfTurn, Turns
 
 # How a message is sent.
@@ -29,8 +37,9 @@ COMMITTING: Final = 1  # to the owner of its slot, exactly once
 DIRECT: Final = 2  # as an ordinary request of the client, to the owner of its slot
 WATCH_CHECK: Final = 4  # as an empty transaction on the client's watching connection
 YIELD: Final = 5  # not at all: the plan continues after `delay_ns`, and other work
-CLAIM: Final = 6  # as the claim of a ticket, which is its only word, on a connection of its own
-CLAIM_REPLY: Final = 7  # the same for the client's reply. Of a long one, the plan sees only a part
+# As the claim of a ticket for the client's reply, on a connection of its own. The ticket is its
+# only word. Of a long reply, the plan sees only a part.
+CLAIM: Final = 6
 
 
 class StepContext:
@@ -68,7 +77,7 @@ class Step:
     is_global    it concerns all keys of the shard, as DBSIZE does
     has_keys     False if its slot only selects a shard
     is_awaited   a script needs its reply before it can go on
-    may_offload  a node may leave it to a child. Unless it is a FETCH, it gives the client's reply
+    may_offload  a node may leave it to a child. It gives the client's reply
     reply        encoded; empty until it has arrived
     origin       the run ID of the process that has replied
     """
@@ -95,7 +104,7 @@ class Step:
         self.slots = [slot]
         self.sources: set[int] | None = None
         self.context = context
-        self.is_write = kind in (WRITE, EXPORT, ADOPT, DEFER)
+        self.is_write = kind in (WRITE, EXPORT, ADOPT, STAGE, DEFER)
         self.is_checked = True
         self.is_global = False
         self.has_keys = kind != CHECK and kind != GIVE
@@ -153,6 +162,8 @@ class Execution(ABC):
     turns          checks the order of the steps while several plans are interleaved
     sources        the replies to the CHECK of scripts, by their first two words
     passed_pops    the pops whose keys before the last are missing, each with its context's words
+    staged_values  counts the large values that have been sent to their destinations
+    adopted_bytes  the size of the small ones
     is_abandoned   returns whether the client no longer wants a reply
     """
 
@@ -168,6 +179,8 @@ class Execution(ABC):
         self.turns: Turns | None = None
         self.sources: dict[tuple[bytes, bytes], tuple[bytes, int]] = {}
         self.passed_pops: list[list[bytes]] = []
+        self.staged_values = 0
+        self.adopted_bytes = 0
         self.is_abandoned: Callable[[], bool] = bool
         self.deferred: list[Step] = []  # not sent yet
         self._afterwards: list[Step] = []

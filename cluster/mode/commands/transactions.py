@@ -9,8 +9,6 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine.transactions.messages import (
-    COMMIT,
-    PREPARE,
     TransactionRequest,
 )
 from sentrio.cluster.mode.commands.family import ClusterFamily, parse_slot
@@ -65,7 +63,7 @@ class TransactionCommands(ClusterFamily):
         f"readonly {FLAGS}",
         since="7.4.0",
         complexity="That of its steps.",
-        summary="The same as CLUSTER TRANSACTION, for requests that neither prepare nor commit.",
+        summary="The same as CLUSTER TRANSACTION, for requests that log nothing.",
         syntax=SYNTAX,
         categories="-read",
         doc_flags=("syscmd",),
@@ -78,8 +76,8 @@ class TransactionCommands(ClusterFamily):
             request = TransactionRequest(argv)
             if not ctx.user.unlimited and not request.only_locks:
                 raise ReplyError(NEEDS_ALL_RIGHTS)
-            if request.ending in (PREPARE, COMMIT) and not ctx.running.flags & WRITE:
-                raise ValueError("its ending needs CLUSTER TRANSACTION")
+            if not ctx.running.flags & WRITE and request.may_log:
+                raise ValueError("it needs CLUSTER TRANSACTION")
             if self._mode.state.migrating and self._open_slots is not None:
                 self._open_slots.note_request(request.locks)
             return Encoded(transactions.receive(ctx, request))

@@ -13,6 +13,7 @@ from sentrio.cluster.machine.transactions.messages import (
     IS_ELSEWHERE,
     SLOT_COUNT,
     TransactionRequest,
+    TransferFailed,
     encode_response,
 )
 from sentrio.cluster.machine.transactions.participant import (
@@ -73,12 +74,12 @@ class ShardTransactions(Component):
         cluster.on_slots_moved.append(self._note_new_slots)
         node.replication.role.on_change.append(self._follow_role)
         server.loaded_hooks.append(self._begin)
-        server.config.on_change(("cluster-transaction-max-bytes", "maxmemory"), self._configure)
+        server.config.on_change(("cluster-transaction-chunk-size", "maxmemory"), self._configure)
         self._configure()
 
     def _configure(self) -> None:
         config = self.engine.config
-        self._workspace.gathered.max_bytes = config.integer("cluster-transaction-max-bytes")
+        self._workspace.transfers.chunk_bytes = config.integer("cluster-transaction-chunk-size")
         self._workspace.max_script_bytes = self._node.scripts.runner.growth_limit
 
     def _note_new_slots(self, slots: int) -> None:
@@ -166,7 +167,13 @@ class ShardTransactions(Component):
         participant.tick(now_ns // 1_000_000)
         self._guard.tick()
         self._pass_locks_on()
-        is_needed = participant.is_active and (participant.parts or participant.outcomes)
+        transfers = self._workspace.transfers
+        if not participant.is_active:
+            transfers.leftovers = []  # the new master deletes them
+        elif transfers.leftovers and self.may_log():
+            transfers.delete_leftovers()
+        has_work = participant.parts or participant.outcomes or transfers.leftovers
+        is_needed = participant.is_active and has_work
         if not is_needed and not self._guard.waiting:
             self._stop_guarding()
 
@@ -218,7 +225,10 @@ class ShardTransactions(Component):
         if steps[0][0] == SLOT_COUNT:
             if int(steps.pop(0)[1][0]) != self._cluster.state.myself.slot_count:
                 return False
-        self._workspace.execute(part, steps, replies)
+        try:
+            self._workspace.execute(part, steps, replies)
+        except TransferFailed:
+            return False
         return True
 
     def commit(
@@ -228,6 +238,7 @@ class ShardTransactions(Component):
 
     def discard(self, part: TransactionPart) -> None:
         self._workspace.in_place.undo(part.txid)
+        self._workspace.transfers.discard(part)
         self._guard.is_due = True
 
     def append(self, entry: bytes) -> None:
@@ -318,6 +329,7 @@ class ShardTransactions(Component):
         parts = participant.parts.values()
         outcomes = participant.outcomes.values()
         size = participant.retained + self._workspace.in_place.measure()
+        size += self._workspace.transfers.measure()
         return [
             ("cluster_transactions_open", sum(part.decider < 0 for part in parts)),
             ("cluster_transactions_prepared", len(participant.prepared)),

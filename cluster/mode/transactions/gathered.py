@@ -2,6 +2,7 @@
 
 The command runs in a scratch engine. That holds the *given* keys of other shards, copies of this
 shard's keys that may change, and this shard's large values themselves where they are only read.
+Large values of other shards arrive beforehand, and large results leave later (:mod:`.transfers`).
 """
 
 from __future__ import annotations
@@ -9,38 +10,42 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from sentrio.cluster.machine.transactions.messages import EXISTING, StepRefused, is_overwritten
+from sentrio.cluster.machine.transactions.messages import (
+    EXISTING,
+    MOVING_COMMANDS,
+    RECEIVED,
+    is_overwritten,
+)
 from sentrio.cluster.machine.transactions.participant import TransactionPart
 from sentrio.cluster.mode.transactions.in_place import EFFECT, EVENT, PUBLICATION, add_change
 from sentrio.cluster.mode.transactions.scratch import ScratchEngine
+from sentrio.cluster.mode.transactions.transfers import MAX_COPIED_ELEMENTS, Transfers
 from sentrio.node.engine.command import MODULE, WRITE, Command, Group
 from sentrio.node.engine.engine import Engine
-from sentrio.node.engine.offloading import COPY_NS, LIST_NS, offload, offload_elements
+from sentrio.node.engine.offloading import COPY_NS, offload
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_table import object_memory
-from sentrio.node.protocol import refusals
-from sentrio.node.protocol.resp import Reply, encode, encode_error
+from sentrio.node.protocol.resp import Reply, encode
 from sentrio.node.rdb.payload import dump, load
 from sentrio.node.structures.collection import Collection, Value
+from sentrio.node.structures.module_value import ModuleValue
 
 OTHER_DATABASES: Final = (b"copy", b"move")  # commands that may use keys of any database
-MAX_COPIED_ELEMENTS: Final = 512  # a collection with more is lent to a command that only reads it
 
 
 class GatheredCommands:
     """The steps that move whole values. ``given`` and ``used`` apply to the next command.
 
-    given      other shards' keys, each with the reply to its FETCH or b""
-    used       keys of this shard that the command may use without naming them
-    max_bytes  the size of the largest value that may be moved (cluster-transaction-max-bytes)
+    given   other shards' keys, each with its value in the form of a step
+    used    keys of this shard that the command may use without naming them
     """
 
-    def __init__(self, engine: Engine, data_groups: Sequence[Group]) -> None:
+    def __init__(self, engine: Engine, data_groups: Sequence[Group], transfers: Transfers) -> None:
         self.given: dict[bytes, bytes] = {}
         self.used: list[bytes] = []
-        self.max_bytes = 0
         self._engine = engine
+        self._transfers = transfers
         self._data_groups = data_groups
         self._scratch: ScratchEngine | None = None  # most nodes never need it
         self._lent: list[tuple[int, bytes, Collection, int]] = []  # with the accounted bytes
@@ -61,43 +66,56 @@ class GatheredCommands:
         return reply
 
     def fetch(self, session: Session, key: bytes, max_bytes: int) -> Reply:
-        """Return a key's deadline and value, or None. Above ``max_bytes``, return its size."""
+        """Return a key's value, or None. Above ``max_bytes`` or a chunk, return its size."""
         value = session.db.find(key)
         if value is None:
             return None
         size = object_memory(value)
-        if max_bytes and size > max_bytes:
+        if size > self._transfers.chunk_bytes or 0 < max_bytes < size:
             return size
-        self._check_size(size)
-        if isinstance(value, Collection):
-            offload_elements(session, value, len(value), LIST_NS)
         return _serialize(session.db, key, value)
 
-    def apply(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
+    def receive(self, part: TransactionPart, name: bytes, chunk: bytes, is_first: bool) -> None:
+        """Add a chunk to a large value that a later command is given."""
+        self._transfers.receive(part, self._get_scratch(), name, chunk, is_first)
+
+    def apply(
+        self, part: TransactionPart, session: Session, command: Command, argv: list[bytes]
+    ) -> Reply:
         """Execute a command that changes nothing, and return its reply."""
         scratch = self._get_scratch()
         try:
-            return self._run(scratch, session, command, argv)
+            return self._run(part, scratch, session, command, argv)
         finally:
             self._clear(scratch)
 
     def export(
         self, part: TransactionPart, session: Session, command: Command, argv: list[bytes]
     ) -> Reply:
-        """Execute any command, keep its changes of this shard's keys, and return the others."""
+        """Execute any command, keep its small changes of local keys, and return the others."""
         scratch = self._get_scratch()
         try:
-            reply = self._run(scratch, session, command, argv)
+            has_stand_in = command.name in MOVING_COMMANDS and self._use_stand_in(session, argv[1])
+            reply = self._run(part, scratch, session, command, argv)
             if scratch.missing:
                 return [None, *scratch.missing]
             exports: dict[bytes, list[bytes]] = {}
+            room = self._transfers.chunk_bytes
             for index, key in scratch.changed if command.flags & WRITE else ():
                 db = scratch.keyspace.databases[index]
                 value = db.stored(key)
-                if value is not None:
-                    self._check_size(object_memory(value))
-                fetched = b"" if value is None else _serialize(db, key, value)
-                if key in self.given:
+                is_large = value is not None and (has_stand_in or object_memory(value) > room)
+                if value is None:
+                    fetched = b""
+                elif has_stand_in:
+                    fetched = EXISTING
+                elif is_large:
+                    fetched = self._transfers.keep_result(part, value, db.deadline(key) or 0)
+                    db.take(key)  # a deletion would free the value
+                else:
+                    fetched = _serialize(db, key, value)
+                    room -= len(fetched)
+                if is_large or key in self.given:
                     exports[key] = [key, b"%d" % index, fetched]
                 else:
                     add_change(part, EFFECT, index, 2, _make_effect(key, fetched))
@@ -112,14 +130,34 @@ class GatheredCommands:
         finally:
             self._clear(scratch)
 
+    def _use_stand_in(self, session: Session, key: bytes) -> bool:
+        """Return whether a value is only moved, and is large, so that a command need not see it."""
+        if key not in self.given:
+            value = session.db.peek(key)
+            if value is not None and object_memory(value) > self._transfers.chunk_bytes:
+                self.given[key] = EXISTING
+        return self.given.get(key) == EXISTING
+
     def adopt(self, part: TransactionPart, key: bytes, db: int, events: list[bytes]) -> None:
-        """Give a key the value that a command at another shard has left, or delete it."""
-        add_change(part, EFFECT, db, 2, _make_effect(key, self.given.pop(key, b"")))
+        """Give a key the value that a command has left, or delete it."""
+        fetched = self.given.pop(key, b"")
+        if fetched.startswith(RECEIVED):
+            deadline, name = _split_received(fetched)
+            expiry = [b"PEXPIREAT", name, b"%d" % deadline] if deadline else [b"PERSIST", name]
+            add_change(part, EFFECT, db, 2, expiry)
+            add_change(part, EFFECT, db, 2, [b"RENAME", name, key])
+        else:
+            add_change(part, EFFECT, db, 2, _make_effect(key, fetched))
         for event in events:
             add_change(part, EVENT, db, 2, [key, event])
 
     def _run(
-        self, scratch: ScratchEngine, session: Session, command: Command, argv: list[bytes]
+        self,
+        part: TransactionPart,
+        scratch: ScratchEngine,
+        session: Session,
+        command: Command,
+        argv: list[bytes],
     ) -> Reply:
         try:
             named = command.keys_with_flags(argv)
@@ -147,9 +185,14 @@ class GatheredCommands:
             for key in overwritten:
                 if key not in keys and key not in self.given and db.peek(key) is not None:
                     _load(scratch.keyspace.databases[db.index], key, EXISTING)
+        target = scratch.keyspace.databases[session.db.index]
         for key, fetched in self.given.items():
-            if fetched:
-                _load(scratch.keyspace.databases[session.db.index], key, fetched)
+            if fetched.startswith(RECEIVED):
+                deadline, name = _split_received(fetched)
+                may_change = keys.get(key, is_write) or key in overwritten
+                self._lend(target, key, self._transfers.get_input(part, name), deadline, may_change)
+            elif fetched:
+                _load(target, key, fetched)
         if not named:
             scratch.available = {*keys, *self.given}
         return scratch.run(session, command, argv)
@@ -157,18 +200,24 @@ class GatheredCommands:
     def _bring(self, db: Database, key: bytes, scratch: ScratchEngine, may_change: bool) -> None:
         """Put one of this shard's keys into the scratch engine."""
         value = db.peek(key)
-        if value is None:
-            return
-        is_large = isinstance(value, Collection) and len(value) > MAX_COPIED_ELEMENTS
+        if value is not None:
+            target = scratch.keyspace.databases[db.index]
+            self._lend(target, key, value, db.deadline(key) or 0, may_change)
+            target.set_clock(key, db.clock(key))
+
+    def _lend(
+        self, db: Database, key: bytes, value: Value, deadline: int, may_change: bool
+    ) -> None:
+        """Put a value into the scratch engine, or a copy if the command could harm it."""
+        is_large = isinstance(value, ModuleValue) or (
+            isinstance(value, Collection) and len(value) > MAX_COPIED_ELEMENTS
+        )
         # A read may delete the expired fields of a hash, which is what needs an index.
         if is_large and isinstance(value, Collection) and not (may_change or value.needs_index()):
             self._lent.append((db.index, key, value, value.accounted))
         elif may_change or isinstance(value, Collection):
-            self._check_size(object_memory(value))
             value = db.keyspace.types.of(value).copy(value)
-        target = scratch.keyspace.databases[db.index]
-        _store(target, key, value, db.deadline(key))
-        target.set_clock(key, db.clock(key))
+        _store(db, key, value, deadline or None)
 
     def _clear(self, scratch: ScratchEngine) -> None:
         for index, key, value, accounted in self._lent:
@@ -179,9 +228,10 @@ class GatheredCommands:
         self.given = {}
         self.used = []
 
-    def _check_size(self, size: int) -> None:
-        if size > self.max_bytes:
-            raise StepRefused(encode_error(refusals.VALUE_TOO_LARGE_TO_MOVE % self.max_bytes))
+
+def _split_received(fetched: bytes) -> tuple[int, bytes]:
+    deadline, _, name = fetched[len(RECEIVED) :].partition(b":")
+    return int(deadline), name
 
 
 def _serialize(db: Database, key: bytes, value: Value) -> bytes:

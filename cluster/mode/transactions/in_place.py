@@ -21,7 +21,8 @@ from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.session import Session
 from sentrio.node.engine.undo import UndoLog, keep_written_keys
 from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM, Database
-from sentrio.node.protocol.resp import Reply, ReplyError
+from sentrio.node.protocol.resp import Error, Reply, ReplyError
+from sentrio.node.structures.collection import Collection
 
 # A change is a list of words: one of these kinds, a database, a protocol, and a request or event.
 DEFERRED: Final = b"command"  # a client's command, whose reply is wanted
@@ -91,6 +92,22 @@ class InPlaceWrites:
         applied.count = len(part.changes)
         return reply
 
+    def try_write(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
+        """Return the reply to a write, and take it back. Earlier changes stay in place."""
+        engine = self._engine
+        values = [session.db.stored(argv[at]) for at in command.key_positions(argv)]
+        journals = [(each, each.journal) for each in values if isinstance(each, Collection)]
+        trial = _Applied(UndoLog(engine.keyspace))
+        self._resume(trial)
+        try:
+            return engine.call(session, command, argv)
+        finally:
+            self._end(trial)
+            engine.tentative.messages = []
+            trial.undo.roll_back()
+            for value, journal in journals:
+                value.journal = journal
+
     def catch_up(self, part: TransactionPart) -> None:
         """Apply those changes of a part that are not in place, so that a step can see them."""
         applied = self._applied.get(part.txid)
@@ -110,8 +127,8 @@ class InPlaceWrites:
             self._end(applied)
         applied.count = len(part.changes)
 
-    def replay(self, db: Database, argv: list[bytes]) -> None:
-        """Execute an effect as a replica would. Its command has been counted and has its events."""
+    def replay(self, db: Database, argv: list[bytes]) -> bool:
+        """Execute an effect as a replica would, without events. Return whether it has succeeded."""
         engine, session = self._engine, self._replaying
         keyspace = engine.keyspace
         command = engine.table.find_logged(argv)
@@ -123,15 +140,17 @@ class InPlaceWrites:
         try:
             if keyspace.undo_log is not None:
                 keep_written_keys(db, command, argv)
-            command.handler(session, argv)
+            is_done = type(command.handler(session, argv)) is not Error
         except ReplyError as error:
             engine.report_bug(command, error)
+            is_done = False
         finally:
             keyspace.inhibit_expiry(APPLYING_MASTER_STREAM, False)
             keyspace.notify_flags = flags
         if keyspace.pending:
             engine.propagation.settle(session, argv)
         session.running = None
+        return is_done
 
     def undo(self, txid: bytes) -> None:
         """Take back what one part has changed in place."""
@@ -150,18 +169,21 @@ class InPlaceWrites:
         return sum([applied.undo.size for applied in self._applied.values()])
 
     def _begin(self, part: TransactionPart) -> _Applied:
-        engine = self._engine
         applied = self._applied.get(part.txid)
         if applied is None:
-            applied = self._applied[part.txid] = _Applied(UndoLog(engine.keyspace))
+            applied = self._applied[part.txid] = _Applied(UndoLog(self._engine.keyspace))
+        self._resume(applied)
+        return applied
+
+    def _resume(self, applied: _Applied) -> None:
+        engine = self._engine
         if not engine.command_log.readers:
             engine.command_log.readers.append(_ignore)  # or the commands would name no effects
         engine.propagation.begin_unit()
         applied.undo.resume()
-        return applied
 
     def _end(self, applied: _Applied) -> list[tuple[int, list[bytes]]]:
-        """Return what has been logged since :meth:`_begin`, instead of logging it."""
+        """Return what has been logged since :meth:`_resume`, instead of logging it."""
         engine = self._engine
         applied.undo.suspend()
         effects = engine.propagation.clear_unit()

@@ -5,14 +5,23 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from sentrio.cluster.machine.transactions.messages import StepRefused
 from sentrio.node.engine.command import MODULE, Command, Group
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_ROUTE
 from sentrio.node.engine.proxies import DISTRIBUTED, ROUTER_NAME
 from sentrio.node.engine.session import Session
-from sentrio.node.keyspace.database import Database
+from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM, Database
 from sentrio.node.keyspace.observer import KeyspaceObserver
-from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES, Reply, take_requests
+from sentrio.node.protocol import refusals
+from sentrio.node.protocol.resp import (
+    MAX_LOGGED_BULK_BYTES,
+    Error,
+    Reply,
+    encode_error,
+    take_requests,
+)
+from sentrio.node.structures.collection import Value
 
 ALL_EVENTS: Final = (1 << 30) - 1
 # Not 0, which stands for a client whose commands have been accepted before.
@@ -113,6 +122,35 @@ class ScratchEngine(KeyspaceObserver):
         if type(own) is not Command:
             raise ValueError(f"{command.name!r} cannot run on copies of keys")
         return engine.call(session, own, argv)
+
+    def build(self, key: bytes, value: Value | None, requests: list[list[bytes]]) -> Value:
+        """Return what logged requests for ``key`` make of its value. Raises StepRefused."""
+        engine, session, keyspace = self._engine, self._session, self.keyspace
+        db = session.db = keyspace.databases[0]
+        session.gate = keyspace.notify_flags = 0
+        if value is not None:
+            db.put(key, value)
+        keyspace.inhibit_expiry(APPLYING_MASTER_STREAM, True)
+        engine.propagation.begin_unit()
+        try:
+            for argv in requests:
+                if not self._replay(argv):
+                    raise StepRefused(encode_error(refusals.VALUE_NOT_REBUILT % argv[0]))
+            built = db.take(key)
+            if built is None:
+                raise ValueError("the requests have left no value")
+            return built
+        finally:
+            engine.propagation.clear_unit()
+            engine.propagation.end_unit()
+            keyspace.inhibit_expiry(APPLYING_MASTER_STREAM, False)
+            db.delete(key)
+
+    def _replay(self, argv: list[bytes]) -> bool:
+        command = self._engine.table.find(argv)
+        if type(command) is not Command:
+            return False
+        return type(self._engine.call(self._session, command, argv)) is not Error
 
     def clear(self) -> None:
         """Delete all keys."""

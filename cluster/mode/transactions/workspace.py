@@ -26,6 +26,11 @@ from sentrio.cluster.machine.transactions.messages import (
     OOM_CONTEXT,
     QUICK,
     READ,
+    RECEIVE,
+    RECEIVED,
+    SEND,
+    STAGE,
+    TRIAL,
     USE,
     WRITE,
     StepRefused,
@@ -40,6 +45,7 @@ from sentrio.cluster.mode.transactions.in_place import (
     add_change,
 )
 from sentrio.cluster.mode.transactions.scratch import make_session
+from sentrio.cluster.mode.transactions.transfers import Transfers
 from sentrio.node.acl.user import User
 from sentrio.node.engine import command as commands
 from sentrio.node.engine.command import Command, Group, wrong_arity
@@ -48,6 +54,7 @@ from sentrio.node.engine.guards import STAGE_DISK, STAGE_MEMORY, STAGE_REPLICA
 from sentrio.node.engine.meter import OVERSIZED, is_oversized
 from sentrio.node.engine.proxies import CROWDED, TICKET, is_shared
 from sentrio.node.engine.session import GATE_RESTRICTED, Session
+from sentrio.node.keyspace.database import Database
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import OK, Error, Reply, ReplyError, encode, encode_error
 from sentrio.node.scripting.runner import OOM
@@ -71,7 +78,8 @@ class Workspace:
         check_script: Callable[[Command, list[bytes]], Reply],
     ) -> None:
         self.in_place = InPlaceWrites(engine)
-        self.gathered = GatheredCommands(engine, data_groups)
+        self.transfers = Transfers(engine, self.in_place)
+        self.gathered = GatheredCommands(engine, data_groups, self.transfers)
         self.max_script_bytes = 0  # of the changes that scripts make while memory is full; 0: any
         self._engine = engine
         self._check_script = check_script
@@ -133,6 +141,8 @@ class Workspace:
             return self._check(self._admit(part, argv, False), argv)
         if kind == ADOPT:
             return self._adopt(part, argv)
+        if kind in (SEND, RECEIVE, STAGE):
+            return self._transfer(part, kind, argv)
         self.in_place.catch_up(part)
         if kind == FETCH:
             return self.gathered.fetch(session, argv[0], int(argv[1]) if len(argv) > 1 else 0)
@@ -141,8 +151,10 @@ class Workspace:
             return self._read(part, command, argv)
         if kind == WRITE:
             return self.in_place.write(part, session, command, argv)
+        if kind == TRIAL:
+            return self.in_place.try_write(session, command, argv)
         if kind == APPLY:
-            return self.gathered.apply(session, command, argv)
+            return self.gathered.apply(part, session, command, argv)
         if kind == EXPORT:
             return self.gathered.export(part, session, command, argv)
         raise ValueError(f"the step {kind!r} is unknown")
@@ -158,13 +170,14 @@ class Workspace:
             return self._run(part, kind, words)
 
         link = self._link
-        argv = [b"DUMP", words[0]] if kind == FETCH else words
-        command = self._engine.table.find_logged(argv)
+        command = self._engine.table.find_logged(words)
         if link is None or not is_shared(link) or type(command) is not Command:
             return read()
         if not command.flags & commands.READONLY:
             raise ValueError(f"{command.name!r} cannot be offloaded")
-        reply = self._engine.offloading.run_step(link, self._session, command, argv, read, may_fork)
+        reply = self._engine.offloading.run_step(
+            link, self._session, command, words, read, may_fork
+        )
         if reply is CROWDED and self._has_child:
             return read()  # the request's own children may be all, so waiting would not help
         self._has_child |= type(reply) is Error and reply.text.startswith(TICKET)
@@ -182,16 +195,19 @@ class Workspace:
 
     def _set_context(self, words: list[bytes]) -> None:
         session = self._session
-        databases = self._engine.keyspace.databases
-        index = int(words[0])
-        if not 0 <= index < len(databases):
-            raise _refuse(NO_DATABASE)
-        session.db = databases[index]
+        session.db = self._find_database(words[0])
         session.protocol = 3 if words[1] == b"3" else 2
         self._is_checked = len(words) > 2
         if self._is_checked:
             session.user = self._log_in(words[2], words[3])
         session.set_gate(GATE_RESTRICTED, self._is_checked and not session.user.unlimited)
+
+    def _find_database(self, word: bytes) -> Database:
+        databases = self._engine.keyspace.databases
+        index = int(word)
+        if not 0 <= index < len(databases):
+            raise _refuse(NO_DATABASE)
+        return databases[index]
 
     def _log_in(self, name: bytes, password: bytes) -> User:
         """Return a client's user. As on a connection, a login outlasts a change of the password."""
@@ -274,13 +290,24 @@ class Workspace:
         self._engine.keyspace.now = part.time
         return reply
 
+    def _transfer(self, part: TransactionPart, kind: bytes, words: list[bytes]) -> Reply:
+        is_first, name = words[0] == b"0", words[2]
+        if kind == SEND:
+            return self.transfers.send(part, self._session.db, words[1], name, is_first)
+        if kind == RECEIVE:
+            self.gathered.receive(part, name, words[1], is_first)
+        else:
+            self._admit(part, [b"RESTORE", name, b"0", b""])
+            self.transfers.stage(part, self._find_database(words[3]), name, words[1], is_first)
+        self._engine.keyspace.now = part.time
+        return OK
+
     def _adopt(self, part: TransactionPart, words: list[bytes]) -> Reply:
-        key, db = words[0], int(words[1])
-        if not 0 <= db < len(self._engine.keyspace.databases):
-            raise _refuse(NO_DATABASE)
-        has_value = bool(self.gathered.given.get(key))
-        self._admit(part, [b"RESTORE", key, b"0", b""] if has_value else [b"DEL", key])
-        self.gathered.adopt(part, key, db, words[2:])
+        key, db = words[0], self._find_database(words[1])
+        value = self.gathered.given.get(key, b"")
+        needs_memory = len(value) > 0 and not value.startswith(RECEIVED)
+        self._admit(part, [b"RESTORE", key, b"0", b""] if needs_memory else [b"DEL", key])
+        self.gathered.adopt(part, key, db.index, words[2:])
         return OK
 
     # The end.

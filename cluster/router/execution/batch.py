@@ -25,7 +25,6 @@ from sentrio.cluster.machine.transactions.coordinator import (
 from sentrio.cluster.machine.transactions.messages import QUEUED, WAIT, StepRefused
 from sentrio.cluster.machine.transactions.steps import (
     CLAIM,
-    CLAIM_REPLY,
     COMMITTING,
     PINNED,
     WATCH_CHECK,
@@ -305,7 +304,7 @@ class Batch:
             self.masters.post(message.node, message.argv, delivery)
         elif message.delivery == YIELD:
             self._driver.start(partial(_continue_later, delivery))
-        elif message.delivery in (CLAIM, CLAIM_REPLY):
+        elif message.delivery == CLAIM:
             self._claim(delivery)
         elif message.delivery == WATCH_CHECK:
             self._send_directly(delivery)
@@ -322,9 +321,7 @@ class Batch:
     def _claim(self, delivery: _Delivery) -> None:
         message = delivery.message
         assert isinstance(message.node, UpstreamNode)
-        # Only the reply counts towards the client's limit.
-        sender = self.jobs[0].client if message.delivery == CLAIM_REPLY else None
-        request = self._dispatcher.make([], message.slot, True, sender)
+        request = self._dispatcher.make([], message.slot, True, self.jobs[0].client)
         request.pinned = True
         request.receiver = delivery
         self._dispatcher.claim(self.masters.pool.open(message.node), request, message.argv[0], [])
@@ -380,7 +377,7 @@ class _Delivery(Receiver):
         self.finish(wire)
 
     def take_chunks(self, request: Request, chunks: list[bytes]) -> None:
-        if self.message.delivery == CLAIM_REPLY:
+        if self.message.delivery == CLAIM:
             self.batch.chunks = chunks
             self.take(request, chunks[0])
         else:

@@ -10,14 +10,15 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from sentrio.cluster.machine.transactions.messages import CHECK, READ, WRITE
+from sentrio.cluster.machine.transactions.messages import CHECK, READ, TRIAL, WRITE
 from sentrio.cluster.machine.transactions.steps import Execution, Plan, Step, reply_with
 from sentrio.cluster.router.encoded import NULLS, read_items, read_number, read_text, write_items
-from sentrio.cluster.router.planning.keys import find_error, merge_replies
+from sentrio.cluster.router.planning.keys import divide, find_error, merge_replies
 from sentrio.node.engine.command import Command
 from sentrio.node.protocol.resp import NULL_ARRAY, ReplyError, encode, encode_error
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.types.list.commands import ListMoveOptions
+from sentrio.node.types.stream.read_commands import ReadOptions
 
 ElementPlan = Callable[[Execution, Command, list[bytes], list[int]], Plan]
 """Takes the positions of the command's keys, which are locked."""
@@ -121,12 +122,6 @@ def plan_set_move(
     return reply_with(is_member.reply)
 
 
-def has_total_limit(command: Command, argv: list[bytes], positions: list[int]) -> bool:
-    """Return whether XREAD or XREADGROUP may have a limit for all its streams together."""
-    options = [word.lower() for word in argv[1 : positions[0]]]
-    return command.name.startswith(b"xread") and (b"maxcount" in options or b"maxsize" in options)
-
-
 def plan_stream_read(
     execution: Execution, command: Command, argv: list[bytes], positions: list[int]
 ) -> Plan:
@@ -137,6 +132,7 @@ def plan_stream_read(
         execution.make(kind, [*head, argv[at], argv[at + len(positions)]], key_slot(argv[at]))
         for at in positions
     ]
+    limits = _find_limits(argv, kind == WRITE)
     if kind == WRITE:
         # If the command fails for one stream, it must deliver nothing from the others.
         check = execution.make(CHECK, argv, reads[0].slots[0])
@@ -147,9 +143,50 @@ def plan_stream_read(
             if find_error(each) or read.argv[-1] in (b"$", b"+"):
                 reads = [read]
                 break
+    if limits is not None and len(reads) > 1:
+        return (yield from _read_in_turn(execution, reads, limits))
     for read in reads:
         execution.defer(read)
     return merge_replies(reads, partial(_join_streams, execution.context.protocol))
+
+
+def _find_limits(argv: list[bytes], has_group: bool) -> ReadOptions | None:
+    """Return the options of a valid read that has a limit for all its streams together."""
+    try:
+        options = ReadOptions(argv, has_group, 0)
+    except ReplyError:
+        return None  # the nodes report the error
+    return options if options.max_count or options.max_size else None
+
+
+def _read_in_turn(execution: Execution, reads: list[Step], limits: ReadOptions) -> Plan:
+    """Read one stream after the other, each with what is left of MAXCOUNT and MAXSIZE."""
+    protocol = execution.context.protocol
+    replies: list[bytes] = []
+    count = size = 0  # of the entries so far, and of their part of the reply in bytes
+    for read in reads:
+        is_full = 0 < limits.max_count <= count or (count > 0 and 0 < limits.max_size <= size)
+        if is_full and read.kind == WRITE:
+            break
+        rest: list[bytes] = []  # a repeated option replaces the earlier one
+        if is_full:
+            rest = [b"COUNT", b"1"]  # XREAD still reports the errors of this stream
+        elif limits.max_count:
+            left = limits.max_count - count
+            rest = [b"MAXCOUNT", b"%d" % left, b"COUNT", b"%d" % min(left, limits.count)]
+        if limits.max_size:
+            rest += [b"MAXSIZE", b"%d" % max(limits.max_size - size, 1)]
+        read.argv = [*read.argv[:-3], *rest, *read.argv[-3:]]
+        yield from execution.run([read])
+        if find_error([read]):
+            return reply_with(read.reply)
+        if not is_full and read.reply not in NULLS:
+            replies.append(read.reply)
+            items = read_items(read.reply)
+            entries = (items if protocol == 3 else read_items(items[0]))[1]
+            count += int(entries[1 : entries.find(b"\r")])
+            size += sum([len(item) for item in items])
+    return reply_with(_join_streams(protocol, replies))
 
 
 def _list_tests(execution: Execution, group: bytes, read: Step) -> list[Step]:
@@ -169,6 +206,20 @@ def _join_streams(protocol: int, replies: list[bytes]) -> bytes:
     return b"%b%d\r\n%b" % (b"%" if protocol == 3 else b"*", len(found), b"".join(found))
 
 
+def plan_json_set(
+    execution: Execution, command: Command, argv: list[bytes], positions: list[int]
+) -> Plan:
+    """JSON.MSET, which checks all its changes against the old documents before it makes any."""
+    parts = [argv[at : at + 3] for at in positions]
+    if len(argv) % 3 != 1:
+        parts = [argv[1:]]  # for the error
+    trials = [execution.make(TRIAL, [argv[0], *part], key_slot(part[0])) for part in parts]
+    yield from execution.run([execution.make(CHECK, argv, key_slot(argv[1])), *trials])
+    if error := find_error(trials):
+        return reply_with(error)
+    return divide(execution, command, argv, positions)
+
+
 POPS: Final = (
     b"blpop",
     b"brpop",
@@ -183,6 +234,7 @@ LIST_MOVES: Final = (b"lmove", b"blmove", b"rpoplpush", b"brpoplpush", b"lmovem"
 ELEMENT_PLANS: Final[dict[bytes, ElementPlan]] = {
     **dict.fromkeys(POPS, plan_pop),
     **dict.fromkeys(LIST_MOVES, plan_list_move),
+    b"json.mset": plan_json_set,
     b"smove": plan_set_move,
     b"xread": plan_stream_read,
     b"xreadgroup": plan_stream_read,

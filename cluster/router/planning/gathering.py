@@ -3,7 +3,8 @@
 Such a command runs at one shard, and the others send it their keys. The work goes to the data:
 small values are fetched first, and the shard with the most bytes in large values runs the command.
 For an intersection or a difference, the other large values are filtered before they are sent.
-Whatever the command changes in other shards' keys is sent back to them.
+Whatever the command changes in other shards' keys is sent back to them. Large values
+travel in chunks (:mod:`.transfers`).
 """
 
 from __future__ import annotations
@@ -19,26 +20,32 @@ from sentrio.cluster.machine.transactions.messages import (
     EXPORT,
     FETCH,
     GIVE,
+    KEY_SOURCE,
+    MOVING_COMMANDS,
     READ,
+    RESULT_SOURCE,
     USE,
     StepRefused,
     is_overwritten,
 )
 from sentrio.cluster.machine.transactions.steps import (
     Execution,
-    Finish,
     Plan,
     Round,
+    Rounds,
     Step,
     reply_with,
 )
 from sentrio.cluster.router.encoded import NULLS, read_items, read_number, read_text
+from sentrio.cluster.router.planning import transfers
 from sentrio.cluster.router.planning.keys import find_error
 from sentrio.node.engine.command import WRITE, Command
 from sentrio.node.protocol.slots import key_slot
-from sentrio.node.services.keys.sort import SortPattern
+from sentrio.node.services.keys.sort import SortPattern, select_unsorted
 
 CHUNK_BYTES: Final = 512 * 1024  # of a value, so that no `proto-max-bulk-len` is too low
+MAX_HELD_BYTES: Final = 1024 * 1024  # of the whole values that the router keeps for a command
+SOURCES: Final = (KEY_SOURCE, RESULT_SOURCE)
 MAX_SMALL_BYTES: Final = b"4096"  # a value that takes no more memory is fetched unasked
 INTEGER: Final = 58  # :
 INTERSECTIONS: Final = (b"sinter", b"zinter")  # the beginnings of the commands' names
@@ -48,8 +55,8 @@ DIFFERENCES: Final = (b"sdiff", b"zdiff")
 class _Inputs:
     """The keys that a command reads.
 
-    values   what has been fetched, by key; b"" for a key that does not exist
-    sizes    the bytes of the other values
+    values   what has been fetched, by key, or a source at the key's shard; b"" for a missing key
+    sizes    the bytes of the values that were too large for the first request
     """
 
     __slots__ = ("keys", "values", "sizes")
@@ -89,10 +96,12 @@ def plan_at_one_shard(
         error = yield from _fetch_large(execution, command, inputs, slot)
         if error:
             return reply_with(error)
+        if command.name in MOVING_COMMANDS and inputs.values[argv[1]].startswith(SOURCES):
+            inputs.values[argv[1]] = EXISTING  # it is sent once it is known to be needed
     elif not command.flags & WRITE and not unnamed:
         return (yield from _read(execution, READ, argv, keys, []))
     local = [key for key in keys if execution.group(key_slot(key)) == execution.group(slot)]
-    steps = _provide(execution, inputs, keys, slot, bool(unnamed))
+    steps = yield from _provide(execution, inputs, keys, slot, bool(unnamed))
     if not command.flags & WRITE:
         return (yield from _read(execution, APPLY, argv, local, steps))
     export = execution.make(EXPORT, argv, slot)
@@ -101,7 +110,7 @@ def plan_at_one_shard(
     if written:  # XREADGROUP declares that it only reads its keys
         export.sources = set(export.slots) - written
     yield from execution.run([*steps, export])
-    return _adopt(execution, export)
+    return (yield from _adopt(execution, export))
 
 
 def plan_undeclared(execution: Execution, command: Command, argv: list[bytes]) -> Plan:
@@ -113,10 +122,11 @@ def plan_undeclared(execution: Execution, command: Command, argv: list[bytes]) -
         export = execution.make(EXPORT, argv, slot)
         export.is_write = command.flags & WRITE != 0
         export.is_global = True  # it follows all deferred steps
-        yield from execution.run([*_provide(execution, inputs, inputs.keys, slot, True), export])
+        steps = yield from _provide(execution, inputs, inputs.keys, slot, True)
+        yield from execution.run([*steps, export])
         items = [] if find_error([export]) else read_items(export.reply)
         if not items or items[0] not in NULLS:
-            return _adopt(execution, export)
+            return (yield from _adopt(execution, export))
         missing = list(dict.fromkeys([read_text(item) for item in items[1:]]))
         for key in missing:
             execution.lock(key_slot(key), export.is_write)
@@ -133,7 +143,14 @@ def plan_sort(
     """SORT with BY or GET: read the elements first, since they name the other keys."""
     slot = key_slot(argv[1])
     check = execution.make(CHECK, argv, slot)
-    listing = execution.make(READ, [b"SORT_RO", argv[1], b"BY", b"nosort"], slot, False)
+    request = [b"SORT_RO", argv[1], b"BY", b"nosort"]
+    selection = select_unsorted(argv)
+    if selection:
+        kind = execution.make(READ, [b"TYPE", argv[1]], slot, False)
+        yield from execution.run([kind])
+        if kind.reply != b"+set\r\n":  # which has no order
+            request += selection
+    listing = execution.make(READ, request, slot, False)
     yield from execution.run([check, listing])
     if error := find_error([check, listing]):
         return reply_with(error)
@@ -150,16 +167,27 @@ def _fetch(
 ) -> Generator[Round, None, None]:
     """Fetch keys after the steps ``first``. ``limit`` may have the greatest size to fetch."""
     steps = [execution.make(FETCH, [key, *limit], key_slot(key), False) for key in keys]
-    for step in steps:
-        step.may_offload = execution.may_offload and not limit
     yield from execution.run(first + steps)
     for key, step in zip(keys, steps, strict=True):
         if step.reply[0] == INTEGER:
             inputs.sizes[key] = read_number(step.reply)
+            inputs.values[key] = KEY_SOURCE + key
         elif find_error([step]):
             raise StepRefused(step.reply)
         else:
             inputs.values[key] = b"" if step.reply in NULLS else read_text(step.reply)
+
+
+def _fetch_medium(execution: Execution, inputs: _Inputs, keys: list[bytes]) -> Rounds:
+    """Fetch as many of these large values as the router can hold. The others are sent in chunks."""
+    chosen: list[bytes] = []
+    room = MAX_HELD_BYTES
+    for key in keys:
+        if inputs.sizes[key] <= room:
+            room -= inputs.sizes[key]
+            chosen.append(key)
+    if chosen:
+        yield from _fetch(execution, inputs, chosen, [], [])
 
 
 def _choose_slot(execution: Execution, inputs: _Inputs, default: int) -> int:
@@ -186,18 +214,44 @@ def _fetch_large(
     elif command.name.startswith(DIFFERENCES):
         probe = inputs.keys[0]
     if probe is None or all(key == probe for key in foreign):
-        yield from _fetch(execution, inputs, foreign, [], [])
+        yield from _fetch_medium(execution, inputs, foreign)
         return b""
     if probe in inputs.sizes:
-        yield from _fetch(execution, inputs, [probe], [], [])
+        yield from _fetch_medium(execution, inputs, [probe])
     filtered = [key for key in foreign if key != probe]
+    # Each filter needs a copy of the probe, and returns up to as much.
+    size = inputs.measure(probe)
+    count = 1 if inputs.values[probe].startswith(SOURCES) else MAX_HELD_BYTES // (size + 1) + 1
+    for at in range(0, len(filtered), count):
+        error = yield from _filter(execution, command, inputs, filtered[at : at + count], probe)
+        if error:
+            return error
+    return b""
+
+
+def _filter(
+    execution: Execution, command: Command, inputs: _Inputs, keys: list[bytes], probe: bytes
+) -> Generator[Round, None, bytes]:
+    """Fetch the parts of sets or sorted sets that are also in ``probe``. Return any error."""
     context, execution.context = execution.context, execution.context.allow_oom()
     steps: list[Step] = []
-    for key in filtered:
-        steps += _make_filter(execution, command, key, inputs.values[probe])
+    for key in keys:
+        slot = key_slot(key)
+        result, members = key + b":result", key + b":members"  # given keys hide those of the shard
+        argv = [b"SINTERSTORE", result, key, members]
+        if command.name.startswith(b"z"):
+            argv = [b"ZINTERSTORE", result, b"2", key, members, b"WEIGHTS", b"1", b"0"]
+        export = execution.make(EXPORT, argv, slot, False)
+        export.is_write = False
+        value = yield from _send(execution, inputs, probe, members, slot)
+        steps += [
+            _give(execution, result, b"", slot),
+            _give(execution, members, value, slot),
+            export,
+        ]
     execution.context = context
     yield from execution.run(steps)
-    for key, export in zip(filtered, steps[2::3], strict=True):
+    for key, export in zip(keys, steps[2::3], strict=True):
         if error := find_error([export]):
             raise StepRefused(error)
         reply, *changes = read_items(export.reply)
@@ -207,16 +261,14 @@ def _fetch_large(
     return b""
 
 
-def _make_filter(execution: Execution, command: Command, key: bytes, probe: bytes) -> list[Step]:
-    """Return three steps that export the part of a set or sorted set that is also in ``probe``."""
-    slot = key_slot(key)
-    result, members = key + b":result", key + b":members"  # given keys hide those of the shard
-    argv = [b"SINTERSTORE", result, key, members]
-    if command.name.startswith(b"z"):
-        argv = [b"ZINTERSTORE", result, b"2", key, members, b"WEIGHTS", b"1", b"0"]
-    export = execution.make(EXPORT, argv, slot, False)
-    export.is_write = False
-    return [_give(execution, result, b"", slot), _give(execution, members, probe, slot), export]
+def _send(
+    execution: Execution, inputs: _Inputs, key: bytes, name: bytes, slot: int
+) -> Generator[Round, None, bytes]:
+    """Return the value of an input for a GIVE at ``slot``. A large one is sent there first."""
+    value = inputs.values.get(key, b"")
+    if value.startswith(SOURCES):
+        return (yield from transfers.send_input(execution, value, key_slot(key), name, slot))
+    return value
 
 
 def _give(execution: Execution, key: bytes, value: bytes, slot: int) -> Step:
@@ -226,7 +278,7 @@ def _give(execution: Execution, key: bytes, value: bytes, slot: int) -> Step:
 
 def _provide(
     execution: Execution, inputs: _Inputs, keys: list[bytes], slot: int, names_local: bool
-) -> list[Step]:
+) -> Generator[Round, None, list[Step]]:
     """Return the steps that make keys available to the next command at the shard of ``slot``."""
     runner = execution.group(slot)
     steps: list[Step] = []
@@ -235,7 +287,8 @@ def _provide(
         if execution.group(key_slot(key)) == runner:
             local.append(key)
         else:
-            steps.append(_give(execution, key, inputs.values.get(key, b""), slot))
+            value = yield from _send(execution, inputs, key, key, slot)
+            steps.append(_give(execution, key, value, slot))
     if names_local and local:
         use = execution.make(USE, local, slot, False)
         use.slots = [key_slot(key) for key in local]
@@ -259,13 +312,27 @@ def _read(
     return lambda: step.reply
 
 
-def _adopt(execution: Execution, export: Step) -> Finish:
-    """Send the keys that an EXPORT has changed back to their shards, and return its reply."""
+def _adopt(execution: Execution, export: Step) -> Plan:
+    """Send the keys that an EXPORT has changed to their shards, and return its reply."""
     if error := find_error([export]):
-        raise StepRefused(error)  # the results are too large, so no shard may keep its own
+        raise StepRefused(error)  # the reply is too large, so no shard may keep its changes
     reply, *changes = read_items(export.reply)
+    steps: list[Step] = []
     for change in changes:
         key, db, value, *events = [read_text(item) for item in read_items(change)]
-        execution.defer(_give(execution, key, value, key_slot(key)), False)
-        execution.defer(execution.make(ADOPT, [key, db, *events], key_slot(key), False), False)
+        if value == EXISTING:
+            moved = export.argv[1]
+            value = yield from transfers.stage(
+                execution, KEY_SOURCE + moved, key_slot(moved), key, db
+            )
+        elif value.startswith(SOURCES):
+            value = yield from transfers.stage(execution, value, export.slots[0], key, db)
+        execution.adopted_bytes += len(value)
+        steps.append(_give(execution, key, value, key_slot(key)))
+        steps.append(execution.make(ADOPT, [key, db, *events], key_slot(key), False))
+    if steps and execution.adopted_bytes > MAX_HELD_BYTES:
+        yield from execution.run(steps)
+    else:
+        for step in steps:
+            execution.defer(step, False)
     return reply_with(read_text(reply))

@@ -9,7 +9,7 @@ from sentrio.cluster.machine.transactions.messages import (
 )
 from sentrio.cluster.machine.transactions.steps import Execution, Finish, Plan, Step, reply_with
 from sentrio.cluster.router.encoded import read_items, read_number, write_items
-from sentrio.cluster.router.planning.merging import Merge, find_merge
+from sentrio.cluster.router.planning.merging import Merge, find_merge, take_first
 from sentrio.node.engine import command as commands
 from sentrio.node.engine.command import Command
 from sentrio.node.protocol.replies import ERROR
@@ -17,8 +17,8 @@ from sentrio.node.protocol.slots import key_slot
 
 
 def is_divisible(command: Command) -> bool:
-    """Return whether a command does the same for each key, as its tips say."""
-    return "request_policy:multi_shard" in command.spec.tips
+    """Return whether a command does the same for each key. JSON.MGET has no tip for that."""
+    return "request_policy:multi_shard" in command.spec.tips or command.name == b"json.mget"
 
 
 def find_error(steps: list[Step]) -> bytes:
@@ -56,7 +56,8 @@ def divide(
         step.slots = [slots[number] for number in numbers]
         execution.defer(step)
         steps.append(step)
-    return merge_replies(steps, find_merge(command, _KeyOrder(list(groups.values())).merge))
+    default = take_first if is_write else _KeyOrder(list(groups.values())).merge
+    return merge_replies(steps, find_merge(command, default))
 
 
 class _KeyOrder:

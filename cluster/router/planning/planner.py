@@ -17,7 +17,7 @@ from sentrio.cluster.machine.transactions.steps import (
 from sentrio.cluster.router.planning import gathering, keys
 from sentrio.cluster.router.planning.broadcasts import Broadcasts
 from sentrio.cluster.router.planning.cursors import SCANS, ScanStep
-from sentrio.cluster.router.planning.elements import ELEMENT_PLANS, POPS, has_total_limit
+from sentrio.cluster.router.planning.elements import ELEMENT_PLANS, POPS
 from sentrio.cluster.router.planning.merging import Merge, take_first
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.node.engine import command as commands
@@ -229,6 +229,6 @@ def _plan_slots(
     if keys.is_divisible(command):
         return keys.divide(execution, command, argv, positions)
     plan = ELEMENT_PLANS.get(command.name)
-    if plan is not None and not has_total_limit(command, argv, positions):
+    if plan is not None:
         return (yield from plan(execution, command, argv, positions))
     return (yield from gathering.plan_at_one_shard(execution, command, argv, []))

@@ -87,6 +87,28 @@ def find_patterns(argv: list[bytes]) -> list[SortPattern]:
     return [pattern for pattern in patterns if not pattern.constant]
 
 
+def select_unsorted(argv: list[bytes]) -> list[bytes]:
+    """Return the options that choose the elements of a SORT with a LIMIT that does not sort.
+
+    >>> select_unsorted(b"SORT ids BY nosort GET name:* DESC LIMIT 0 9".split())
+    [b'desc', b'limit', b'0', b'9']
+    >>> select_unsorted(b"SORT ids BY rank:* LIMIT 0 9".split())
+    []
+    """
+    options: list[bytes] = []
+    is_unsorted = False
+    args = ArgumentCursor(argv, 2)
+    while args.remaining():
+        option = args.take_keyword()
+        if option in (b"asc", b"desc"):
+            options.append(option)
+        elif option == b"limit" and args.remaining() >= 2:
+            options += [option, *args.take_many(2)]
+        elif option in (b"by", b"get", b"store") and args.remaining():
+            is_unsorted |= SortPattern(args.take()).constant and option == b"by"
+    return options if is_unsorted and b"limit" in options else []
+
+
 @mypyc_attr(acyclic=True, free_list_len=1)
 class SortOptions:
     """The options of a SORT.

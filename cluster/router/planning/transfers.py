@@ -1,0 +1,69 @@
+"""Passes a large value from one shard to another, with at most two of its chunks in memory."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import Final
+
+from sentrio.cluster.machine.slots import slot_tag
+from sentrio.cluster.machine.transactions.coordinator import AttemptFailed
+from sentrio.cluster.machine.transactions.messages import (
+    RECEIVE,
+    RECEIVED,
+    SEND,
+    STAGE,
+    StepRefused,
+)
+from sentrio.cluster.machine.transactions.steps import Execution, Round, Step
+from sentrio.cluster.router.encoded import read_number, read_text
+from sentrio.cluster.router.planning.keys import find_error
+from sentrio.node.keyspace.keyspace import STAGED_PREFIX
+from sentrio.node.protocol.slots import key_slot
+
+INTEGER: Final = 58  # :
+
+Transfer = Generator[Round, None, bytes]
+"""Returns what stands for the value in a GIVE step at the receiving shard."""
+
+
+def send_input(
+    execution: Execution, source: bytes, source_slot: int, key: bytes, slot: int
+) -> Transfer:
+    """Copy a value to the shard of ``slot``, for a command there that reads it as ``key``."""
+    return _transfer(execution, source, source_slot, RECEIVE, [key], slot)
+
+
+def stage(execution: Execution, source: bytes, source_slot: int, key: bytes, db: bytes) -> Transfer:
+    """Copy a value to a temporary key, which an ADOPT can rename to ``key``."""
+    slot = key_slot(key)
+    # The next attempt uses the same name, and so replaces what a failover has left of this one.
+    execution.staged_values += 1
+    name = b"%b{%b}:%d" % (STAGED_PREFIX, slot_tag(slot), execution.staged_values)
+    return _transfer(execution, source, source_slot, STAGE, [name, db], slot)
+
+
+def _transfer(
+    execution: Execution,
+    source: bytes,
+    source_slot: int,
+    kind: bytes,
+    words: list[bytes],
+    slot: int,
+) -> Transfer:
+    if execution.is_shared:
+        raise AttemptFailed(False)  # the other requests of the batch must not wait for this
+    execution.is_private = True
+    name = words[0]
+    delivery: list[Step] = []
+    count = 0
+    while True:
+        # The source makes a chunk while the receiver executes the one before.
+        number = b"%d" % count
+        send = execution.make(SEND, [number, source, name], source_slot, False)
+        yield from execution.run([*delivery, send])
+        if error := find_error([*delivery, send]):
+            raise StepRefused(error)
+        if send.reply[0] == INTEGER:
+            return b"%b%d:%b" % (RECEIVED, read_number(send.reply), name)
+        delivery = [execution.make(kind, [number, read_text(send.reply), *words], slot, False)]
+        count += 1
