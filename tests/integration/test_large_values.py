@@ -51,7 +51,8 @@ def test_a_value_of_80_mb_is_renamed(cluster: Cluster, command: str) -> None:
         for node in nodes:
             metered.longest_run(node)
         assert client("RENAME", "a", "b") == OK
-        assert client("WAIT", 1, 0) == 1
+        assert target("SET", "{b}end", 1) == OK
+        assert target("WAIT", 1, 0) == 1
         runs = [metered.longest_run(node) for node in nodes]
         growth_kb = read_peak_kb(cluster.router) - peak_kb
         print(f"The router has grown by {growth_kb} kB. The longest runs: {runs}")
@@ -59,7 +60,7 @@ def test_a_value_of_80_mb_is_renamed(cluster: Cluster, command: str) -> None:
         assert max(runs)[0] < MAX_RUN_MS
         for node in (target, replica):
             assert node("DEBUG", "DIGEST-VALUE", "b") == digest
-        assert [node("DBSIZE") for node in nodes] == [1, 0, 1]
+        assert [node("DBSIZE") for node in nodes] == [2, 0, 2]
 
 
 def test_a_script_writes_80_mb_to_each_of_two_shards(cluster: Cluster) -> None:

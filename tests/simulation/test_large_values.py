@@ -10,13 +10,12 @@ import contextlib
 import json
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import pytest
 import trio
 
 from sentrio.cluster.machine.transactions.participant import COORDINATOR_TIMEOUT_MS
-from sentrio.cluster.mode.transactions.gathered import GatheredCommands
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import Unreachable
@@ -346,24 +345,22 @@ def test_a_large_value_does_not_hold_up_its_batch() -> None:
     play(scenario, CHUNKS)
 
 
-def test_a_slow_command_is_not_taken_for_a_silent_router(monkeypatch: pytest.MonkeyPatch) -> None:
-    export = GatheredCommands.export
-
+def test_a_slow_command_is_not_taken_for_a_silent_router() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         cluster, master = scene.cluster, scene.master
         assert isinstance(master, Node)
 
-        def export_slowly(*arguments: Any) -> object:
-            master.clock.spend(1.2 * COORDINATOR_TIMEOUT_MS / 1000)
-            master.processor.occupy(master.clock.read())
-            return export(*arguments)
+        def slow_down(session: object, command: object, argv: list[bytes]) -> None:
+            if argv[0] == b"SCARD":
+                master.clock.spend(1.2 * COORDINATOR_TIMEOUT_MS / 1000)
+                master.processor.occupy(master.clock.read())
 
-        monkeypatch.setattr(GatheredCommands, "export", export_slowly)
+        master.engine.observers.commands.append(slow_down)
         patience = "SENTINEL", "SET", SERVICE, "down-after-milliseconds", 5_000
         await cluster.call(cluster.sentinel, *patience)
-        await client.call("SADD", "{b}set", *ITEMS)
-        for _ in range(3):
-            assert await client.call("SUNIONSTORE", "{a}all", "{b}set", "{a}none") == len(ITEMS)
+        script = "redis.call('SCARD', KEYS[1]) return redis.call('INCR', KEYS[2])"
+        for count in range(1, 4):
+            assert await client.call("EVAL", script, 2, "{b}set", "{a}count") == count
         assert await read_counter(scene, "retries") == 0
 
-    play(scenario, CHUNKS, "sync-replica-timeout 5000")
+    play(scenario, "sync-replica-timeout 5000")

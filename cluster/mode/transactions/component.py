@@ -63,6 +63,8 @@ class ShardTransactions(Component):
         self._guard = LockGuard(engine, cluster.redirector, self.participant)
         self._is_guarding = False
         self._is_loaded = False
+        self._ticked_at = 0  # when the last tick came, or the guarding began, in milliseconds
+        self._has_skipped_tick = False
         self._dialer = MigrationDialer(server, cluster)
         self._nursery: trio.Nursery | None = None
         self._asked: set[ClusterNode] = set()  # nodes whose answers are outstanding
@@ -135,6 +137,7 @@ class ShardTransactions(Component):
     def _start_guarding(self) -> None:
         if not self._is_guarding:
             self._is_guarding = True
+            self._ticked_at = self._now()
             self.engine.guards.add(STAGE_ROUTE, self._guard.guard)
             self.engine.keyspace.is_pinned = self._is_pinned
             self._server.hub.barriers.add(BARRIER_SLOT_LOCKS, self._pass_locks_on)
@@ -164,7 +167,13 @@ class ShardTransactions(Component):
         if not self._is_guarding:
             return
         participant = self.participant
-        participant.tick(now_ns // 1_000_000)
+        now = now_ns // 1_000_000
+        # After a slow command, the coordinators only seem silent: their requests are still unread.
+        is_late = now - self._ticked_at > COORDINATOR_TIMEOUT_MS // 2
+        self._has_skipped_tick = is_late and not self._has_skipped_tick
+        self._ticked_at = now
+        if not self._has_skipped_tick:
+            participant.tick(now)
         self._guard.tick()
         self._pass_locks_on()
         transfers = self._workspace.transfers
