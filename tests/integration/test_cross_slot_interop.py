@@ -26,7 +26,7 @@ redis.call('SET', KEYS[2], one)
 LONG_LIST = [b"%d" % number for number in range(1_000)]
 LONG_TEXT = b"".join(LONG_LIST)
 # {b} and {c} are in the first shard, and {a} is in the second. Each is the decider at times.
-REQUESTS = [
+REQUESTS: list[tuple[bytes | str | int, ...]] = [
     ("MSET", "{b}one", 1, "{c}two", 2, "{a}three", 3),
     ("MSET", "{a}four", 4, "{b}five", 5),
     ("EVAL", SWAP, 2, "{b}one", "{a}three"),

@@ -220,7 +220,9 @@ def test_the_limits_of_a_read_apply_to_all_its_streams(protocol: int) -> None:
         requests += [f"XREAD {limit} STREAMS X Y Z {ids}" for ids in ("27 0 0", "+ $ +", "0 0 bad")]
         for ids in ("0 > >", "> > >", "99 99 0", "> 0 >", "> > bad"):
             requests.append(f"XREADGROUP GROUP g c{len(limit)} {limit} STREAMS X Y Z {ids}")
-        requests += [f"XPENDING {key} g; XGROUP CREATECONSUMER {key} g c{len(limit)}" for key in "XYZ"]
+        requests += [
+            f"XPENDING {key} g; XGROUP CREATECONSUMER {key} g c{len(limit)}" for key in "XYZ"
+        ]
     requests += ["XREAD MAXCOUNT 1 COUNT 2 STREAMS X Y 0 0", "XREAD MAXCOUNT 9 STREAMS X Y 99 99"]
     requests += ["SET Z text", "XREAD MAXCOUNT 1 STREAMS X Y Z 0 0 0"]
 

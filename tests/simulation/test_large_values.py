@@ -19,13 +19,15 @@ from sentrio.cluster.machine.transactions.participant import COORDINATOR_TIMEOUT
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import Unreachable
+from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.keyspace import STAGED_PREFIX
+from sentrio.node.keyspace.observer import KeyspaceObserver
 from tests.simulation.contents import describe_data
 from tests.simulation.everything import Node
 from tests.simulation.test_cross_slot import FAULTS, at_step, get_participant
 from tests.simulation.test_distributed_execution import list_keys, read_counter, send_together
 from tests.simulation.test_exactly_once import Pipeline, Scene, play
-from tests.simulation.two_shards import SLOT, get_machine
+from tests.simulation.two_shards import SLOT
 from tests.suites import long
 from tests.workload.deployment import SERVICE
 from tests.workload.platform import Process
@@ -34,7 +36,12 @@ CHUNKS: Final = "cluster-transaction-chunk-size 512"
 ITEMS: Final = [b"item %d" % number for number in range(600)]
 FUTURE_MS: Final = 4_000_000_000_000
 # The second shard decides, so the first one is prepared with the staged value.
-MOVE: Final[Pipeline] = [("MULTI",), ("INCR", "{b}moves"), ("RENAME", "{a}old", "{b}new"), ("EXEC",)]
+MOVE: Final[Pipeline] = [
+    ("MULTI",),
+    ("INCR", "{b}moves"),
+    ("RENAME", "{a}old", "{b}new"),
+    ("EXEC",),
+]
 
 
 def list_values(key: str) -> dict[str, Pipeline]:
@@ -108,13 +115,18 @@ def test_values_of_all_types_move_with_their_deadlines() -> None:
 @pytest.mark.parametrize("chunks", [CHUNKS, long("cluster-transaction-chunk-size 256kb")])
 def test_commands_give_what_they_give_on_one_shard(chunks: str) -> None:
     """In the requests, x and y stand for the tags of two shards, and then both for one."""
-    places = [word for n, item in enumerate(ITEMS) for word in (str(n / 100), "1", item)]
+    places: list[Word] = [
+        word for n, item in enumerate(ITEMS) for word in (str(n / 100), "1", item)
+    ]
     preparation: Pipeline = [
         *[*list_values("{x}set")["set"], *list_values("{y}zset")["zset"]],
         *[*list_values("{x}list")["list"], *list_values("{x}text")["string"]],
-        *[("SADD", "{y}set", *ITEMS[5:], "other"), ("SET", "{y}text", b"\xf0" * 3_000)],
-        *[("GEOADD", "{x}places", *places), ("SET", "{y}item 7", b"seven" * 200)],
-        *[("PFADD", "{x}count", *ITEMS), ("PFADD", "{y}count", *range(700))],
+        ("SADD", "{y}set", *ITEMS[5:], "other"),
+        ("SET", "{y}text", b"\xf0" * 3_000),
+        ("GEOADD", "{x}places", *places),
+        ("SET", "{y}item 7", b"seven" * 200),
+        ("PFADD", "{x}count", *ITEMS),
+        ("PFADD", "{y}count", *range(700)),
     ]
     commands = [
         *("SUNIONSTORE {y}result {x}set {y}set", "SUNIONSTORE {y}set {y}set {x}set"),
@@ -220,7 +232,9 @@ def test_a_fault_during_a_move(step: str, fault: str) -> None:
         value = [(ITEMS, None)] * 2
         assert describe(cluster.second, "{a}old") == (value if is_aborted else [None, None])
         assert describe(cluster.first, "{b}new") == ([None, None] if is_aborted else value)
-        assert await cluster.route(scene.master, "GET", "{b}moves") == (None if is_aborted else b"1")
+        assert await cluster.route(scene.master, "GET", "{b}moves") == (
+            None if is_aborted else b"1"
+        )
 
     play(scenario, CHUNKS, "appendfsync always")
 
@@ -281,7 +295,7 @@ def test_the_destination_slot_starts_to_move_during_a_transfer(kind: str) -> Non
             nursery.start_soon(move_slot)
             await client.call("RENAME", "{a}old", "{b}new")
         await cluster.settle()
-        assert not get_machine(scene.master).myself.slots >> SLOT & 1
+        assert cluster.find_home() is cluster.second
         assert describe(cluster.second, "{b}new") == original
 
     play(scenario, "cluster-transaction-chunk-size 128")
@@ -289,10 +303,29 @@ def test_the_destination_slot_starts_to_move_during_a_transfer(kind: str) -> Non
 
 def test_a_flush_in_the_same_transaction_keeps_a_later_value() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
-        fill = "RPUSH", "{a}old", *ITEMS
-        requests = [("FLUSHALL",), fill, ("RENAME", "{a}old", "{b}new"), ("DBSIZE",)]
+        requests: list[Sequence[Word]] = [("FLUSHALL",), ("RPUSH", "{a}old", *ITEMS)]
+        requests += [("RENAME", "{a}old", "{b}new"), ("DBSIZE",)]
         reply = (await client.pipeline([("MULTI",), *requests, ("EXEC",)]))[-1]
         assert reply == [b"OK", len(ITEMS), b"OK", 1]
+        assert describe(scene.cluster.first, "{b}new") == [(ITEMS, None)] * 2
+
+    play(scenario, CHUNKS)
+
+
+def test_a_look_at_a_staged_key_during_the_commit_does_not_delete_it() -> None:
+    """The locks are released before the changes are executed."""
+
+    class Onlooker(KeyspaceObserver):
+        def key_changed(self, db: Database, key: bytes) -> None:
+            db.peek(key)
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        assert isinstance(scene.master, Node)
+        await client.call("RPUSH", "{a}old", *ITEMS)
+        scene.master.keyspace.observe(Onlooker(observes_keys=True))
+        # The first shard decides, and takes back what the script has done in place.
+        script = "redis.call('RENAME', KEYS[1], KEYS[2]) return redis.call('LLEN', KEYS[2])"
+        assert await client.call("EVAL", script, 2, "{a}old", "{b}new") == len(ITEMS)
         assert describe(scene.cluster.first, "{b}new") == [(ITEMS, None)] * 2
 
     play(scenario, CHUNKS)
@@ -356,8 +389,8 @@ def test_a_slow_command_is_not_taken_for_a_silent_router() -> None:
                 master.processor.occupy(master.clock.read())
 
         master.engine.observers.commands.append(slow_down)
-        patience = "SENTINEL", "SET", SERVICE, "down-after-milliseconds", 5_000
-        await cluster.call(cluster.sentinel, *patience)
+        setting = "SENTINEL", "SET", SERVICE, "down-after-milliseconds", 5_000
+        await cluster.call(cluster.sentinel, *setting)
         script = "redis.call('SCARD', KEYS[1]) return redis.call('INCR', KEYS[2])"
         for count in range(1, 4):
             assert await client.call("EVAL", script, 2, "{b}set", "{a}count") == count

@@ -30,6 +30,7 @@ from sentrio.node.engine.command import DENYOOM
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_ROUTE
 from sentrio.node.engine.information import Fields, Section
+from sentrio.node.keyspace.keyspace import STAGED_PREFIX
 from sentrio.node.protocol.resp import Reply, ReplyError, encode_request
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.replication.sync.availability import SyncState
@@ -63,6 +64,7 @@ class ShardTransactions(Component):
         self._guard = LockGuard(engine, cluster.redirector, self.participant)
         self._is_guarding = False
         self._is_loaded = False
+        self._may_be_committing = False  # a part may have released its locks, but not its keys
         self._ticked_at = 0  # when the last tick came, or the guarding began, in milliseconds
         self._has_skipped_tick = False
         self._dialer = MigrationDialer(server, cluster)
@@ -114,7 +116,11 @@ class ShardTransactions(Component):
             self._start_guarding()
         self._workspace.use_link(link)
         replies: list[bytes] = []
-        status = self.participant.receive(request, link.id, self._now(), replies)
+        self._may_be_committing = True
+        try:
+            status = self.participant.receive(request, link.id, self._now(), replies)
+        finally:
+            self._may_be_committing = False
         part = self.participant.parts.get(request.txid)
         time = 0 if part is None else part.time
         return encode_response(status, self.participant.token, time, replies)
@@ -150,6 +156,8 @@ class ShardTransactions(Component):
         self._server.hub.barriers.remove(BARRIER_SLOT_LOCKS)
 
     def _is_pinned(self, key: bytes) -> bool:
+        if self._may_be_committing and key.startswith(STAGED_PREFIX):
+            return True
         writer = self._workspace.in_place.writer
         return bool(self.participant.locks.find_holder(key_slot(key), True, writer))
 
@@ -178,7 +186,7 @@ class ShardTransactions(Component):
         self._pass_locks_on()
         transfers = self._workspace.transfers
         if not participant.is_active:
-            transfers.leftovers = []  # the new master deletes them
+            transfers.leftovers = {}  # the new master deletes them
         elif transfers.leftovers and self.may_log():
             transfers.delete_leftovers()
         has_work = participant.parts or participant.outcomes or transfers.leftovers
@@ -284,8 +292,12 @@ class ShardTransactions(Component):
             return
         self.engine.refresh()
         self._workspace.use_link(None)
-        for (slot, txid), state in zip(questions, states, strict=False):
-            self.participant.learn(slot, txid, state, self._now())
+        self._may_be_committing = True
+        try:
+            for (slot, txid), state in zip(questions, states, strict=False):
+                self.participant.learn(slot, txid, state, self._now())
+        finally:
+            self._may_be_committing = False
         self._pass_locks_on()
 
     def _warn(self, text: str) -> None:

@@ -163,16 +163,15 @@ class GatheredCommands:
             named = command.keys_with_flags(argv)
         except ValueError:
             named = []  # the handler reports the error
-        # Whether each key may be changed in place. XREADGROUP declares that it only reads.
         is_write = command.flags & WRITE != 0
-        has_sources = not all("RO" in flags for _, flags in named)
+        # Whether each key may be changed in place.
         keys = dict.fromkeys(self.used, is_write and command.flags & MODULE != 0)
         overwritten: list[bytes] = []
         for at, flags in named:
             if is_overwritten(command.name, flags):
                 overwritten.append(argv[at])
             else:
-                may_change = is_write and not (has_sources and "RO" in flags)
+                may_change = is_write and "RO" not in flags
                 keys[argv[at]] = may_change or keys.get(argv[at], False)
         databases = [session.db]
         if command.name in OTHER_DATABASES:

@@ -94,7 +94,7 @@ class _PartTransfers:
         self.sender: _Sender | None = None
         self.results: list[tuple[Value, int] | None] = []
         self.inputs: dict[bytes, Value] = {}
-        self.staged: list[tuple[Database, bytes]] = []
+        self.staged: list[tuple[int, bytes]] = []
         self.partial: list[bytes] = []
         self.is_logging = True  # otherwise the value that is being staged becomes changes
 
@@ -110,12 +110,12 @@ class Transfers:
     """The transfers of one node. Steps raise TransferFailed, or ValueError if they are malformed.
 
     chunk_bytes   the size of a chunk, and of the largest value that needs none
-    leftovers     the temporary keys of parts that have been prepared or have ended
+    leftovers     the temporary keys of parts that are prepared or have ended, with their databases
     """
 
     def __init__(self, engine: Engine, in_place: InPlaceWrites) -> None:
         self.chunk_bytes = 0
-        self.leftovers: list[tuple[Database, bytes]] = []
+        self.leftovers: dict[tuple[int, bytes], None] = {}
         self._engine = engine
         self._in_place = in_place
         self._parts: dict[bytes, _PartTransfers] = {}  # by the ID of the part
@@ -218,7 +218,7 @@ class Transfers:
                 raise StepRefused(encode_error(refusals.RESERVED_KEY % name))
             # The commit executes the earlier changes first, and a flush would delete the key.
             state.is_logging = not any(each[0] == DEFERRED or name in each for each in part.changes)
-            state.staged.append((db, name))
+            state.staged.append((db.index, name))
             requests.insert(0, [b"UNLINK", name])  # an earlier attempt may have left it
         elif not state.staged or state.staged[-1][1] != name:
             raise ValueError(f"{name!r} is not being staged")
@@ -263,17 +263,17 @@ class Transfers:
         """Free the values of a part that has no further steps. Its temporary keys stay."""
         state = self._parts.pop(part.txid, None)
         if state is not None:
-            self.leftovers += state.staged
+            self.leftovers.update(dict.fromkeys(state.staged))
             for value in state.list_values():
                 self._engine.keyspace.trash.discard(value)
 
     def delete_leftovers(self) -> None:
         """Let the temporary keys of aborted parts expire. Active expiry could take much longer."""
-        for db, name in self.leftovers:
+        for index, name in list(self.leftovers):
+            db = self._engine.keyspace.databases[index]
             db.peek(name)
-        self.leftovers = [
-            (db, name) for db, name in self.leftovers if db.deadline(name) == STAGED_DEADLINE_MS
-        ]
+            if db.deadline(name) != STAGED_DEADLINE_MS:
+                del self.leftovers[index, name]
         self._engine.propagation.settle_background()
 
     def measure(self) -> int:

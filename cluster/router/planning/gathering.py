@@ -107,8 +107,7 @@ def plan_at_one_shard(
     export = execution.make(EXPORT, argv, slot)
     export.slots = [key_slot(key) for key in local]
     written = {key_slot(argv[at]) for at, flags in named if "RO" not in flags}
-    if written:  # XREADGROUP declares that it only reads its keys
-        export.sources = set(export.slots) - written
+    export.sources = set(export.slots) - written
     yield from execution.run([*steps, export])
     return (yield from _adopt(execution, export))
 
