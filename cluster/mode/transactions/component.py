@@ -13,6 +13,7 @@ from sentrio.cluster.machine.transactions.messages import (
     IS_ELSEWHERE,
     SLOT_COUNT,
     TransactionRequest,
+    TransferFailed,
     encode_response,
 )
 from sentrio.cluster.machine.transactions.participant import (
@@ -29,6 +30,7 @@ from sentrio.node.engine.command import DENYOOM
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_ROUTE
 from sentrio.node.engine.information import Fields, Section
+from sentrio.node.keyspace.keyspace import STAGED_PREFIX
 from sentrio.node.protocol.resp import Reply, ReplyError, encode_request
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.replication.sync.availability import SyncState
@@ -62,6 +64,9 @@ class ShardTransactions(Component):
         self._guard = LockGuard(engine, cluster.redirector, self.participant)
         self._is_guarding = False
         self._is_loaded = False
+        self._may_be_committing = False  # a part may have released its locks, but not its keys
+        self._ticked_at = 0  # when the last tick came, or the guarding began, in milliseconds
+        self._has_skipped_tick = False
         self._dialer = MigrationDialer(server, cluster)
         self._nursery: trio.Nursery | None = None
         self._asked: set[ClusterNode] = set()  # nodes whose answers are outstanding
@@ -73,12 +78,12 @@ class ShardTransactions(Component):
         cluster.on_slots_moved.append(self._note_new_slots)
         node.replication.role.on_change.append(self._follow_role)
         server.loaded_hooks.append(self._begin)
-        server.config.on_change(("cluster-transaction-max-bytes", "maxmemory"), self._configure)
+        server.config.on_change(("cluster-transaction-chunk-size", "maxmemory"), self._configure)
         self._configure()
 
     def _configure(self) -> None:
         config = self.engine.config
-        self._workspace.gathered.max_bytes = config.integer("cluster-transaction-max-bytes")
+        self._workspace.transfers.chunk_bytes = config.integer("cluster-transaction-chunk-size")
         self._workspace.max_script_bytes = self._node.scripts.runner.growth_limit
 
     def _note_new_slots(self, slots: int) -> None:
@@ -111,7 +116,11 @@ class ShardTransactions(Component):
             self._start_guarding()
         self._workspace.use_link(link)
         replies: list[bytes] = []
-        status = self.participant.receive(request, link.id, self._now(), replies)
+        self._may_be_committing = True
+        try:
+            status = self.participant.receive(request, link.id, self._now(), replies)
+        finally:
+            self._may_be_committing = False
         part = self.participant.parts.get(request.txid)
         time = 0 if part is None else part.time
         return encode_response(status, self.participant.token, time, replies)
@@ -134,6 +143,7 @@ class ShardTransactions(Component):
     def _start_guarding(self) -> None:
         if not self._is_guarding:
             self._is_guarding = True
+            self._ticked_at = self._now()
             self.engine.guards.add(STAGE_ROUTE, self._guard.guard)
             self.engine.keyspace.is_pinned = self._is_pinned
             self._server.hub.barriers.add(BARRIER_SLOT_LOCKS, self._pass_locks_on)
@@ -146,6 +156,8 @@ class ShardTransactions(Component):
         self._server.hub.barriers.remove(BARRIER_SLOT_LOCKS)
 
     def _is_pinned(self, key: bytes) -> bool:
+        if self._may_be_committing and key.startswith(STAGED_PREFIX):
+            return True
         writer = self._workspace.in_place.writer
         return bool(self.participant.locks.find_holder(key_slot(key), True, writer))
 
@@ -163,10 +175,22 @@ class ShardTransactions(Component):
         if not self._is_guarding:
             return
         participant = self.participant
-        participant.tick(now_ns // 1_000_000)
+        now = now_ns // 1_000_000
+        # After a slow command, the coordinators only seem silent: their requests are still unread.
+        is_late = now - self._ticked_at > COORDINATOR_TIMEOUT_MS // 2
+        self._has_skipped_tick = is_late and not self._has_skipped_tick
+        self._ticked_at = now
+        if not self._has_skipped_tick:
+            participant.tick(now)
         self._guard.tick()
         self._pass_locks_on()
-        is_needed = participant.is_active and (participant.parts or participant.outcomes)
+        transfers = self._workspace.transfers
+        if not participant.is_active:
+            transfers.leftovers = {}  # the new master deletes them
+        elif transfers.leftovers and self.may_log():
+            transfers.delete_leftovers()
+        has_work = participant.parts or participant.outcomes or transfers.leftovers
+        is_needed = participant.is_active and has_work
         if not is_needed and not self._guard.waiting:
             self._stop_guarding()
 
@@ -218,7 +242,10 @@ class ShardTransactions(Component):
         if steps[0][0] == SLOT_COUNT:
             if int(steps.pop(0)[1][0]) != self._cluster.state.myself.slot_count:
                 return False
-        self._workspace.execute(part, steps, replies)
+        try:
+            self._workspace.execute(part, steps, replies)
+        except TransferFailed:
+            return False
         return True
 
     def commit(
@@ -228,6 +255,7 @@ class ShardTransactions(Component):
 
     def discard(self, part: TransactionPart) -> None:
         self._workspace.in_place.undo(part.txid)
+        self._workspace.transfers.discard(part)
         self._guard.is_due = True
 
     def append(self, entry: bytes) -> None:
@@ -264,8 +292,12 @@ class ShardTransactions(Component):
             return
         self.engine.refresh()
         self._workspace.use_link(None)
-        for (slot, txid), state in zip(questions, states, strict=False):
-            self.participant.learn(slot, txid, state, self._now())
+        self._may_be_committing = True
+        try:
+            for (slot, txid), state in zip(questions, states, strict=False):
+                self.participant.learn(slot, txid, state, self._now())
+        finally:
+            self._may_be_committing = False
         self._pass_locks_on()
 
     def _warn(self, text: str) -> None:
@@ -318,6 +350,7 @@ class ShardTransactions(Component):
         parts = participant.parts.values()
         outcomes = participant.outcomes.values()
         size = participant.retained + self._workspace.in_place.measure()
+        size += self._workspace.transfers.measure()
         return [
             ("cluster_transactions_open", sum(part.decider < 0 for part in parts)),
             ("cluster_transactions_prepared", len(participant.prepared)),
