@@ -19,12 +19,11 @@ SLOW_LATENCY_SECONDS: Final = 0.015
 MIN_REQUESTS_PER_BATCH: Final = 3
 # Each call needs the reply to the one before, and goes to the other shard. The last one keeps runs
 # from being interleaved.
-ENQUEUE: Final[tuple[Word, ...]] = (
-    "EVAL",
-    "local length = redis.call('RPUSH', KEYS[2], redis.call('INCR', KEYS[1])) "
-    "return redis.call('INCRBY', KEYS[1], length % 1)",
-    *(2, "{b}id", "{a}queue"),
-)
+SCRIPT: Final = """
+local length = redis.call('RPUSH', KEYS[2], redis.call('INCR', KEYS[1]))
+return redis.call('INCRBY', KEYS[1], length % 1)
+"""
+ENQUEUE: Final[tuple[Word, ...]] = ("EVAL", SCRIPT, 2, "{b}id", "{a}queue")
 
 
 async def check_sharing(scene: Scene, routers: list[Process], replies: list[Reply]) -> None:

@@ -61,7 +61,7 @@ def test_calls_whose_replies_are_ignored_share_round_trips(count: int) -> None:
 
 
 def test_a_script_that_has_read_much_still_shares_round_trips() -> None:
-    """Laravel reads all due jobs, and then makes a call for each while it holds the queue's lock."""
+    """Laravel reads all due jobs, and makes a call for each while it holds the queue's lock."""
     script = "redis.call('GET', '{b}due')" + LOG_JOB
 
     async def scenario(scene: Scene, client: AsyncConnection) -> None:

@@ -65,7 +65,10 @@ def _prepare_bullmq(request: pytest.FixtureRequest) -> JobQueue:
 
 def _prepare_laravel(_request: pytest.FixtureRequest) -> JobQueue:
     probe = ["php", "-r", 'require "Illuminate/autoload.php"; new Redis();']
-    if not shutil.which("php") or subprocess.run(probe, capture_output=True, check=False).returncode:
+    if (
+        not shutil.which("php")
+        or subprocess.run(probe, capture_output=True, check=False).returncode
+    ):
         pytest.skip("needs Laravel (Debian: apt-get install php-laravel-framework php-redis)")
     program = ["php", os.fspath(FOLDER / "laravel.php")]
     return JobQueue(
