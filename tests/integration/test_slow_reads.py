@@ -417,9 +417,10 @@ def test_children_give_the_same_reply_for_several_slots(cluster: Cluster, tag: s
                 client("CONFIG", "SET", "slow-read-threshold", -1)
                 expected = client(*read)
                 client("CONFIG", "SET", "slow-read-threshold", 0)
-                before = count(master, "total_slow_reads")
+                before = count(cluster.router, "total_slow_reads")
                 assert client(*read) == expected, read
-                assert isinstance(expected, Error) or count(master, "total_slow_reads") > before
+                after = count(cluster.router, "total_slow_reads")  # of all masters
+                assert isinstance(expected, Error) or after > before
 
 
 @pytest.mark.parametrize("tag", ["{d}", "{b}"], ids=["one shard", "two shards"])
