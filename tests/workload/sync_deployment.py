@@ -34,7 +34,8 @@ class SyncDeployment(Deployment):
         self.replica_count = draw.choice([1, 2])
         self.min_sync_replicas = draw.choice([0, 0, 0, 1, self.replica_count])
         self.node_lines.append("notify-keyspace-events K$")
-        if draw.random() < 0.5:
+        # Decided without a draw, which would give all seeds other faults.
+        if hash(draw.getstate()[1]) % 2:
             self.node_lines.append("cluster-transaction-chunk-size 128")
 
     def __str__(self) -> str:
