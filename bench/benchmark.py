@@ -64,7 +64,7 @@ def count_option(flag: str, default: int, quick: int, text: str) -> SizeOption:
 
 def warm_up_option(default: float) -> SizeOption:
     """Return `--warm-up`, which is skipped under `--quick`."""
-    text = "Seconds of load before each measurement."
+    text = "Seconds of load before each measurement of several shards. Other sides need less."
     return SizeOption("--warm-up", default, 0.0, text, type=click.FloatRange(0, 5), metavar="S")
 
 

@@ -172,8 +172,8 @@ def _run_trials(
     turns = math.ceil(seconds / TURN_SECONDS)
     with ExitStack() as stack:
         trials = [Trial(*pair, stack) for pair in pairs]
-        for trial in trials:
-            trial.take_turn(warm_up, is_measured=False)
+        for trial, (side, _) in zip(trials, pairs, strict=True):
+            trial.take_turn(side.limit_warm_up(warm_up), is_measured=False)
         for trial in trials * turns:
             trial.take_turn(seconds / turns, is_measured=True)
     for trial in trials:

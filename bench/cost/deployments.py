@@ -23,6 +23,8 @@ from tests.wire import Client, info
 ROLES: Final = ("router", "masters", "replicas", "rest")
 """The rest are the sentinels, the supervisor and the console."""
 TIMEOUT_SECONDS: Final = 300.0
+NODES_PER_SHARD: Final = 2
+SHORT_WARM_UP_SECONDS: Final = 0.5
 SHARDS_OPTION: Final = list_option(
     "--shards", [3, 1], "The number of shards.", type=click.IntRange(1, 50), metavar="N"
 )
@@ -52,6 +54,12 @@ class Deployment:
                 if each not in self._stored:
                     client.send_all(each.generate(), at_once=50)
                     self._stored.add(each)
+
+    def limit_warm_up(self, seconds: float) -> float:
+        """Return how long to warm up. Only several shards need long, to move hot slots together."""
+        return (
+            seconds if len(self._nodes) > NODES_PER_SHARD else min(seconds, SHORT_WARM_UP_SECONDS)
+        )
 
     def find_roles(self) -> dict[int, str]:
         """Return the current roles of the router and the nodes, by process ID."""

@@ -59,7 +59,7 @@ def run(
             must(client("FLUSHALL"))
         programs = Programs()
         try:
-            return APPLICATIONS[name](side.address[1], jobs, warm_up, programs)
+            return APPLICATIONS[name](side.address[1], jobs, side.limit_warm_up(warm_up), programs)
         finally:
             with redirect_stdout(io.StringIO()):  # it prints their logs
                 programs.kill()
