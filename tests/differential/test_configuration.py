@@ -39,6 +39,7 @@ OWN = {
     *("cluster-announce-for", "cluster-transaction-chunk-size", "cluster-open-slot-timeout"),
     *("cluster-secret", "cluster-previous-secret", "cluster-secret-optional"),
     *("cluster", "router-timeout", "router-order"),
+    *("router-colocation", "router-colocation-threshold"),
     "router-patience",  # retired: ok
     *("sync-replication", "min-sync-replicas", "sync-eligible", "sync-replica-timeout"),
     *("sync-sentinels", "sync-sentinel-user", "sync-sentinel-pass"),

@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from sentrio.node.engine.session import Session
     from sentrio.node.server.server import Server
 
+STALL_MS: Final = COORDINATOR_TIMEOUT_MS // 2  # a gap between ticks, and the grace that follows it
 MAX_QUESTIONS: Final = 1_000  # in one request to another node
 QUESTION_TIMEOUT_SECONDS: Final = 1.0  # then the slot may have another owner
 
@@ -66,7 +67,7 @@ class ShardTransactions(Component):
         self._is_loaded = False
         self._may_be_committing = False  # a part may have released its locks, but not its keys
         self._ticked_at = 0  # when the last tick came, or the guarding began, in milliseconds
-        self._has_skipped_tick = False
+        self._stalled_at = 0  # when the last tick came that was late
         self._dialer = MigrationDialer(server, cluster)
         self._nursery: trio.Nursery | None = None
         self._asked: set[ClusterNode] = set()  # nodes whose answers are outstanding
@@ -122,7 +123,10 @@ class ShardTransactions(Component):
         finally:
             self._may_be_committing = False
         part = self.participant.parts.get(request.txid)
-        time = 0 if part is None else part.time
+        time = 0
+        if part is not None:
+            time = part.time
+            part.heard = self._now()  # the coordinator has had to wait for the steps
         return encode_response(status, self.participant.token, time, replies)
 
     def answer(self, slot: int, txid: bytes) -> str:
@@ -177,11 +181,10 @@ class ShardTransactions(Component):
         participant = self.participant
         now = now_ns // 1_000_000
         # After a slow command, the coordinators only seem silent: their requests are still unread.
-        is_late = now - self._ticked_at > COORDINATOR_TIMEOUT_MS // 2
-        self._has_skipped_tick = is_late and not self._has_skipped_tick
+        if now - self._ticked_at > STALL_MS:
+            self._stalled_at = now
         self._ticked_at = now
-        if not self._has_skipped_tick:
-            participant.tick(now)
+        participant.tick(now)
         self._guard.tick()
         self._pass_locks_on()
         transfers = self._workspace.transfers
@@ -263,7 +266,7 @@ class ShardTransactions(Component):
 
     def is_silent(self, link: int) -> bool:
         silence = self.engine.keyspace.now - self.engine.sessions[link].last_read_ms
-        return silence >= COORDINATOR_TIMEOUT_MS
+        return silence >= COORDINATOR_TIMEOUT_MS and self._ticked_at - self._stalled_at >= STALL_MS
 
     def ask(self, questions: list[tuple[int, bytes]]) -> None:
         by_owner: dict[ClusterNode, list[tuple[int, bytes]]] = {}
