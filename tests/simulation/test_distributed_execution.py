@@ -381,6 +381,24 @@ def test_interleaved_scripts_equal_a_serial_execution(script: str) -> None:
     play(scenario)
 
 
+def test_a_script_that_is_out_of_turn_once_is_still_interleaved() -> None:
+    script = "redis.call('SET', KEYS[2], redis.call('INCR', KEYS[1]))"
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        for _ in range(3):  # the router learns that it cannot predict INCR
+            await client.call("EVAL", script, 2, "{b}count", "{a}copy")
+        requests = [
+            ("EVAL", script, 2, "{a}count", "{b}copy"),
+            ("EVAL", script, 2, "{b}count", "{a}"),
+        ]
+        await client.pipeline(requests)
+        before = count_requests(scene)
+        await client.pipeline([("EVAL", script, 2, "{b}count", "{a}copy")] * 12)
+        assert count_requests(scene) - before < 12
+
+    play(scenario)
+
+
 def test_commands_that_read_one_large_key_are_interleaved() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         await client.pipeline([("SADD", "{b}all", *LARGE), ("SADD", "{a}few", *LARGE[:3])])

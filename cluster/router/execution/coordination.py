@@ -29,7 +29,8 @@ MAX_BATCH_BYTES: Final = 512 * 1024  # of their arguments; the last job may exce
 MAX_DELAY_NS: Final = 20_000_000  # for which a batch holds back the next
 MAX_HOLD_NS: Final = 2_000_000_000  # for which it holds back the jobs that need its locks
 MAX_REGROUPINGS: Final = 2  # then a job runs alone, since it may be the one that fails its batches
-# After a script's steps have been out of turn, this many of its runs wait for conflicting requests.
+# A script whose steps are out of turn twice within this many runs waits for conflicting requests
+# during about as many. Once may be chance: two of its keys have met in one slot.
 CAUTIOUS_RUNS: Final = 2_000
 MAX_CAUTIOUS_SCRIPTS: Final = 10_000
 
@@ -53,7 +54,7 @@ class Coordination(BatchDriver):
         self.executed = self.committed = 0
         self._planner = planner
         self._queue: deque[Job] = deque()  # none of them follows an unanswered request
-        self._cautious: dict[int, int] = {}  # the runs that are left, by `identify_script`
+        self._cautious: dict[int, int] = {}  # runs until it is forgiven, by `identify_script`
         self._current: Batch | None = None  # the one that the queue waits for
         dispatcher.distribute = self._distribute
 
@@ -107,9 +108,10 @@ class Coordination(BatchDriver):
     def note_out_of_turn(self, jobs: list[Job]) -> None:
         if len(self._cautious) >= MAX_CAUTIOUS_SCRIPTS:
             self._cautious = {}
-        for job in jobs:
-            if job.is_optimistic:
-                self._cautious[identify_script(job.request.argv)] = CAUTIOUS_RUNS
+        for script in {identify_script(job.request.argv) for job in jobs if job.is_optimistic}:
+            self._cautious[script] = (
+                min(self._cautious.get(script, 0), CAUTIOUS_RUNS) + CAUTIOUS_RUNS
+            )
 
     def _is_optimistic(self, argv: list[bytes]) -> bool:
         if not self._cautious:
@@ -118,7 +120,7 @@ class Coordination(BatchDriver):
         runs = self._cautious.pop(script, 0)
         if runs > 1:
             self._cautious[script] = runs - 1
-        return not runs
+        return runs <= CAUTIOUS_RUNS
 
     def _enqueue(self, job: Job) -> None:
         if job.request.may_share:
