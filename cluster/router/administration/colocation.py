@@ -217,7 +217,7 @@ class Colocation:
         )
 
     def _note_failure(self, error: Exception) -> None:
-        """Warn once about a missing right. Other failures pass, or are reported elsewhere."""
+        """Warn once about a missing permission. Other failures only delay the next attempt."""
         if isinstance(error, ErrorReply) and error.code == "NOPERM" and not self._has_warned:
             self._has_warned = True
             self._log.warning(

@@ -134,7 +134,7 @@ class ScriptRunner(Runner):
             self.resume(encode_error(refusals.SCRIPT_ABORTED))
 
     def release_lines(self) -> None:
-        """Log the lines that have been held back, and further lines at once."""
+        """Write the held lines to the log, and stop holding lines back."""
         lines, self.held_lines = self.held_lines, None
         for write, text in lines or ():
             write(text)
