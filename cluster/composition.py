@@ -18,6 +18,7 @@ from sentrio.cluster.mode.commands.slot_moves import SlotMoveCommands
 from sentrio.cluster.mode.commands.slot_stats import SlotStatsCommand
 from sentrio.cluster.mode.commands.slots import SlotCommands
 from sentrio.cluster.mode.commands.transactions import TransactionCommands
+from sentrio.cluster.mode.commands.waiters import WaiterRegistry
 from sentrio.cluster.mode.sharing.routers import RouterRegistry
 from sentrio.cluster.mode.sharing.settings import SettingsCommand
 from sentrio.node.config import ConfigFileError
@@ -54,5 +55,6 @@ def install_cluster(server: Server, node: NodeComponents) -> list[Component]:
         SettingsCommand(engine, None),
         RouterRegistry(engine, None),
         TransactionCommands(engine, None),
+        WaiterRegistry(engine, None),
         ModuleCommands(engine, None),
     ]

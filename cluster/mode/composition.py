@@ -14,6 +14,7 @@ from sentrio.cluster.mode.commands.slot_moves import SlotMoveCommands
 from sentrio.cluster.mode.commands.slot_stats import SlotStatsCommand
 from sentrio.cluster.mode.commands.slots import SlotCommands
 from sentrio.cluster.mode.commands.transactions import TransactionCommands
+from sentrio.cluster.mode.commands.waiters import WaiterRegistry
 from sentrio.cluster.mode.completion_log import CompletionLog
 from sentrio.cluster.mode.component import ClusterMode
 from sentrio.cluster.mode.held_messages import HeldMessages
@@ -85,6 +86,7 @@ def install_mode(server: Server, node: NodeComponents) -> list[Component]:
         SettingsCommand(engine, cluster),
         RouterRegistry(engine, cluster),
         TransactionCommands(engine, cluster, open_slots),
+        WaiterRegistry(engine, cluster),
         shards,
         ModuleCommands(engine, shards),
     ]

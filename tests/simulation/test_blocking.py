@@ -13,7 +13,7 @@ from typing import Final
 import pytest
 import trio
 
-from sentrio.cluster.router.sessions.blocking.queues import MAX_SPANNING_AGE_NS
+from sentrio.cluster.router.sessions.blocking.queues import MAX_DEFERRAL_NS, MAX_SPANNING_AGE_NS
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
@@ -275,19 +275,56 @@ def test_users_and_databases_share_no_rights_and_no_elements() -> None:
     play_with_workers(scenario, "cluster-databases 2")
 
 
-def test_each_element_serves_one_client_of_two_routers() -> None:
+async def start_other_router(scene: Scene) -> Process:
+    other = scene.cluster.start_router("other")
+    await scene.cluster.order(other, "PING")
+    return other
+
+
+@pytest.mark.parametrize(
+    ("request_", "write"), [(POP, PUSH), long(READ_GROUP, "XADD {b}jobs * field value")]
+)
+def test_the_longest_waiting_client_of_two_routers_is_served(request_: str, write: str) -> None:
     async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
-        other = scene.cluster.start_router("other")
-        await scene.cluster.order(other, "PING")
-        await workers.add(POP, 2)
-        await workers.add(POP, 2, other)
-        for count in range(1, 5):
-            await send(client, f"LPUSH {{b}}jobs {count}")
-            assert len(workers.replies) == count
-        assert [reply[1] for reply in workers.replies.values()] == [b"1", b"2", b"3", b"4"]
-        order = list(workers.replies)
-        assert order.index(0) < order.index(1)
-        assert order.index(2) < order.index(3)
+        if request_ == READ_GROUP:
+            await create_groups(client)
+        other = await start_other_router(scene)
+        routers = (other, None, None, other, other, None, other, None)
+        for router in routers:
+            await workers.add(request_, 1, router)
+        for count in range(1, len(routers) + 1):
+            await client.call(*write.split())
+            await trio.sleep(MAX_DEFERRAL_NS / 2e9)
+            assert list(workers.replies) == list(range(count))
+
+    play_with_workers(scenario)
+
+
+def test_a_client_that_has_left_another_router_delays_no_element() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        other = await start_other_router(scene)
+        for router in (None, other):
+            await workers.add("BRPOP {a}urgent {b}jobs 1.5", 1, router)
+        for router in (other, None):
+            await workers.add(POP, 1, router)
+        while len(workers.replies) < 2:  # noqa: ASYNC110 time is virtual
+            await trio.sleep(0.01)
+        for count in (3, 4):
+            await client.call(*PUSH.split())
+            await trio.sleep(MAX_DEFERRAL_NS / 2e9)
+            assert list(workers.replies) == list(range(count))
+
+    play_with_workers(scenario)
+
+
+def test_a_frozen_router_delays_an_element_only_briefly() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        other = await start_other_router(scene)
+        await workers.add(POP, 1, other)
+        await workers.add(POP)
+        other.freeze(True)
+        await send(client, PUSH)
+        assert list(workers.replies) == [1]
 
     play_with_workers(scenario)
 

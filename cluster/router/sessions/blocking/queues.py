@@ -6,6 +6,10 @@ the key's next change, upon which the router reads again. It then wakes only as 
 key can serve, from the head of the queue. A woken client makes an attempt, which decides what it
 gets: a reading is only a hint.
 
+Other routers may have clients for the key, too. With each reading, the router learns how many of
+them have one that has waited longer, and leaves an element to each for a moment
+(`cluster/mode/commands/waiters.py`).
+
 Nodes do not report everything: not changes of consumer groups, and not a slot that moves away while
 the key does not exist. So a reading is also repeated when it is a second old, at a bounded rate.
 """
@@ -39,8 +43,11 @@ MAX_REPEATED_READINGS: Final = 10  # in one tick
 MAX_UNUSED_NS: Final = 10_000_000_000  # then the tracking connections are closed
 # After this long without a member that spans shards, new commands block at the key's node again.
 MAX_SPANNING_AGE_NS: Final = 5_000_000_000
+# For this long, and until the next tick, elements are left to other routers, which may be frozen.
+MAX_DEFERRAL_NS: Final = 50_000_000
 UNLIMITED: Final = 1 << 200  # an offer that wakes all members of a queue
 TRACKING: Final = [b"CLIENT", b"TRACKING", b"ON"]
+LONGEST_WAIT: Final = [b"CLUSTER", b"LONGEST_WAIT"]
 WRONG_TYPE: Final = b"-WRONGTYPE "
 
 QueueName = tuple[int, bytes, int, bytes]
@@ -51,15 +58,17 @@ class QueueMember:
     """A blocked command, as its queues see it.
 
     - ``serial``: increases with the time of arrival.
+    - ``began_ns``: that time, in monotonic nanoseconds.
     - ``demand``: how much of a key's offer it takes at most.
     - ``is_idle``: it is in its queues, and is not making an attempt.
     - ``spans_shards``: its keys are on several shards. Otherwise it only keeps its place here.
     """
 
-    __slots__ = ("serial", "demand", "is_idle", "spans_shards")
+    __slots__ = ("serial", "began_ns", "demand", "is_idle", "spans_shards")
 
-    def __init__(self, serial: int, demand: int) -> None:
+    def __init__(self, serial: int, began_ns: int, demand: int) -> None:
         self.serial = serial
+        self.began_ns = began_ns
         self.demand = demand
         self.is_idle = False
         self.spans_shards = False
@@ -104,6 +113,8 @@ class KeyQueue:
         # The number of elements, or a stream's last ID. 0 from the end of an attempt until a later
         # reading arrives, because the attempt may have taken what an earlier one has counted.
         self._offer = 0
+        self._earlier_routers = 0  # those with a client that has waited longer than all members
+        self._has_entry = False  # other routers may be waiting for the node to forget this queue
         self._claimed = 0  # the demand of the woken members whose attempts have not ended
         self._futile_version = -1  # at which an attempt has found nothing, despite the offer
         self._last_wire = b""
@@ -146,7 +157,12 @@ class KeyQueue:
         if member in self._notified_next:
             self._notified_next = [each for each in self._notified_next if each is not member]
         if not self.members and not self._is_reading:
-            self._table.discard(self)
+            self._end()
+
+    def _end(self) -> None:
+        self._table.discard(self)
+        if self._has_entry:
+            self._announce(0)
 
     # Waking.
 
@@ -155,6 +171,11 @@ class KeyQueue:
         if self._futile_version == self.version:
             return
         offer = self._offer - self._claimed
+        if offer > 0 and self._earlier_routers:
+            offer -= self._earlier_routers
+            self._table.deferring.setdefault(self, self._table.now_ns)
+        else:
+            self._table.deferring.pop(self, None)
         chosen: list[QueueMember] = []
         for member, minimum in self.members.items():
             if offer <= 0:
@@ -165,6 +186,12 @@ class KeyQueue:
         for member in chosen:
             if member.is_idle:  # an earlier one's attempt may have ended at once, and woken it
                 self.wake(member)
+
+    def stop_deferring(self) -> None:
+        """Wake members for the elements that other routers have failed to take."""
+        self._earlier_routers = 0
+        self._table.deferring.pop(self, None)
+        self.wake_members()
 
     def wake(self, member: QueueMember) -> None:
         """Let an idle member make an attempt."""
@@ -211,13 +238,31 @@ class KeyQueue:
         self._must_read = self._is_outdated = False
         self._notified, self._notified_next = self._notified_next, []
         self._reading_serial = self._table.serial
+        if self.name[2] in (LIST, SORTED_SET, GROUP):  # the kinds in which an element serves one
+            self._announce(self._find_longest_wait())
         self._table.send_reading(self, _make_reading(self.key, self.name[2]), self._take_reading)
+
+    def _find_longest_wait(self) -> int:
+        """Return the microseconds of the longest wait that one element can end, or 0 if none."""
+        for member, minimum in self.members.items():
+            if minimum == 1:
+                return (self._table.now_ns - member.began_ns) // 1000 + 1
+        return 0
+
+    def _announce(self, waited_us: int) -> None:
+        argv = [*LONGEST_WAIT, self.key, self.name[3], b"%d" % waited_us]
+        self._table.send(self, argv, self._take_rank)
+
+    def _take_rank(self, wire: bytes) -> None:
+        """Take the reply to LONGEST_WAIT. After an error, the routers simply compete."""
+        self._has_entry = wire[0] != ERROR and wire not in NULLS
+        self._earlier_routers = read_number(wire) if self._has_entry else 0
 
     def _take_reading(self, wire: bytes) -> None:
         self._is_reading = False
         notified, self._notified = self._notified, []
         if not self.members:
-            self._table.discard(self)
+            self._end()
             return
         offer = _read_offer(wire, self.name[2], self.name[3])
         if offer < 0:
@@ -256,6 +301,7 @@ class QueueTable:
     def __init__(self, dispatcher: Dispatcher) -> None:
         self.serial = 0  # that of the last command that has arrived
         self.queues: dict[QueueName, KeyQueue] = {}  # in the order of their last readings
+        self.deferring: dict[KeyQueue, int] = {}  # since when they leave elements to other routers
         self._dispatcher = dispatcher
         self._by_key: dict[bytes, list[KeyQueue]] = {}  # invalidations do not name a database
         self._pools: dict[int, Pool] = {}  # by database
@@ -285,6 +331,7 @@ class QueueTable:
         """Forget a queue without members."""
         assert not queue.members
         del self.queues[queue.name]
+        self.deferring.pop(queue, None)
         same_key = self._by_key[queue.key]
         same_key.remove(queue)
         if not same_key:
@@ -295,6 +342,10 @@ class QueueTable:
     ) -> None:
         """Send a request for a queue's key, after which the node reports the key's next change."""
         self._note_reading(queue)
+        self.send(queue, argv, on_reply)
+
+    def send(self, queue: KeyQueue, argv: list[bytes], on_reply: Callable[[bytes], None]) -> None:
+        """Send a request to the node that has a queue's key."""
         self._dispatcher.ask(self.find_pool(queue.name[0]), argv, key_slot(queue.key), on_reply)
 
     def _note_reading(self, queue: KeyQueue) -> None:
@@ -314,7 +365,10 @@ class QueueTable:
         return pool
 
     def tick(self, now_ns: int) -> None:
-        """Repeat the oldest readings, or close the connections if they have long been unused."""
+        """End overdue deferrals, repeat the oldest readings, and close unused connections."""
+        for queue, since_ns in list(self.deferring.items()):
+            if now_ns - since_ns >= MAX_DEFERRAL_NS:
+                queue.stop_deferring()
         for queue in list(islice(self.queues.values(), MAX_REPEATED_READINGS)):
             if now_ns - queue.read_ns >= MAX_READING_AGE_NS and queue.name in self.queues:
                 self._note_reading(queue)

@@ -74,12 +74,11 @@ class Waiter(QueueMember):
         self, context: BlockingContext, client: Client, call: Call, arguments: BlockingArguments
     ) -> None:
         context.table.serial += 1
-        super().__init__(context.table.serial, arguments.demand)
+        super().__init__(context.table.serial, context.table.now_ns, arguments.demand)
         self._context = context
         self._client = client
         self._command = call.command
         self._arguments = arguments
-        self._began_ns = client.dispatcher.engine.ended_ns
         self._wait = client.block(call, 0, NULL_ARRAY)
         self._state = STARTING
         self._is_distributed = False  # it waits in the router, and never again at a node
@@ -362,7 +361,7 @@ class Waiter(QueueMember):
         timeout_ms = self._arguments.timeout_ms
         if timeout_ms:
             engine = self._client.dispatcher.engine
-            spent_ms = (engine.ended_ns - self._began_ns) // 1_000_000
+            spent_ms = (engine.ended_ns - self.began_ns) // 1_000_000
             self._wait.on_alarm = self._expire
             engine.blocking.resume_after(self._wait, max(0, timeout_ms + grace_ms - spent_ms))
 
@@ -404,6 +403,6 @@ class Waiter(QueueMember):
         if self._request is not None:
             self._request = None
             self._context.pools.release(self._client)  # so that the node forgets the command
-        self._end_attempt(-1)
         for queue in self._queues:
             queue.remove(self)
+        self._end_attempt(-1)

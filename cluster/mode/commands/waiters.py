@@ -1,0 +1,113 @@
+"""CLUSTER LONGEST_WAIT, by which routers agree on whose blocked client gets the next element.
+
+A client whose keys are on several shards waits in its router. Each router tells a key's node for
+how long its first client has been waiting, and learns how many routers have an earlier one. Only
+the node's clock is compared, so those of the routers may differ.
+
+The entries are only hints, so they are neither logged nor migrated. A router updates its entry
+whenever it reads the key, which it does after each change of the key. Until then the entry may name
+a client that has left. That can delay another router, which is told when the entry is corrected.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import islice
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from sentrio.cluster.mode.commands.family import DISABLED, ClusterFamily
+from sentrio.node.engine.arguments import integer
+from sentrio.node.engine.command import Group, key
+from sentrio.node.protocol.resp import Reply, ReplyError, encode_request
+from sentrio.node.services.tracking.invalidations import PUSH
+
+if TYPE_CHECKING:
+    from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.node.engine.engine import Engine
+    from sentrio.node.engine.session import Session
+
+GROUP: Final = Group("cluster")
+
+MAX_ENTRY_AGE_NS: Final = 3_000_000_000  # a router repeats its readings once a second
+# For this long after two connections have used the command, routers must remove their entries.
+SHARED_USE_NS: Final = 600_000_000_000
+
+QueueName = tuple[int, bytes, bytes]
+"""The database, the key, and the consumer group."""
+
+
+class _Entry(NamedTuple):
+    """When a router's first client has arrived, and when the router said so. Both are monotonic."""
+
+    arrived_ns: int
+    updated_ns: int
+
+
+class WaiterRegistry(ClusterFamily):
+    """The command, and the routers' entries."""
+
+    def __init__(self, engine: Engine, cluster: ClusterMode | None) -> None:
+        super().__init__(engine, cluster)
+        # The entries of each queue by session ID. The least recently updated queue comes first.
+        self._queues: dict[QueueName, dict[int, _Entry]] = {}
+        self._last_session = 0
+        self._shared_until_ns = 0
+
+    def groups(self) -> Sequence[Group]:
+        return (GROUP,)
+
+    @GROUP.command(
+        "cluster|longest_wait",
+        5,
+        "readonly admin noscript no_multi skip_monitor skip_slowlog",
+        keys=[key("RO", 2)],
+        since="7.4.0",
+        complexity="O(N) where N is the number of routers",
+        summary="Orders the clients that wait for a key in several routers.",
+        syntax="key group:string microseconds:integer",
+        categories="-read",
+        doc_flags=("syscmd",),
+    )
+    def longest_wait(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Set the connection's entry, or remove it for a wait of 0. Return how many are earlier.
+
+        The reply is null if no other router uses the command, so the entry need not be removed. A
+        router that has just moved up gets an invalidation, if the key exists.
+        """
+        if self._cluster is None:
+            raise ReplyError(DISABLED)
+        waited_us, now_ns = integer(argv[4]), self.engine.ended_ns
+        arrived_ns = now_ns - waited_us * 1000
+        if self._last_session not in (0, ctx.id):
+            self._shared_until_ns = now_ns + SHARED_USE_NS
+        self._last_session = ctx.id
+        name = (ctx.db.index, argv[2], argv[3])
+        entries = self._take_entries(name)
+        old = entries.pop(ctx.id, None)
+        if old is not None and entries and ctx.db.stored(argv[2]) is not None:
+            for session_id, entry in entries.items():
+                if old.arrived_ns < entry.arrived_ns <= arrived_ns:
+                    self.engine.sessions[session_id].send(PUSH + encode_request([argv[2]]))
+        earlier = sum(entry.arrived_ns < arrived_ns for entry in entries.values())
+        if waited_us > 0:
+            entries[ctx.id] = _Entry(arrived_ns, now_ns)
+        if entries:
+            self._queues[name] = entries
+        self._drop_abandoned_queues()
+        return earlier if now_ns < self._shared_until_ns else None
+
+    def _take_entries(self, name: QueueName) -> dict[int, _Entry]:
+        """Remove a queue, and return those of its entries that still count."""
+        oldest_ns = self.engine.ended_ns - MAX_ENTRY_AGE_NS
+        return {
+            session_id: entry
+            for session_id, entry in self._queues.pop(name, {}).items()
+            if entry.updated_ns > oldest_ns and session_id in self.engine.sessions
+        }
+
+    def _drop_abandoned_queues(self) -> None:
+        """Drop up to two queues. A request adds at most one, so abandoned ones cannot pile up."""
+        oldest_ns = self.engine.ended_ns - MAX_ENTRY_AGE_NS
+        for name, entries in list(islice(self._queues.items(), 2)):
+            if all(entry.updated_ns <= oldest_ns for entry in entries.values()):
+                del self._queues[name]
