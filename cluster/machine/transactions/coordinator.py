@@ -268,7 +268,7 @@ class Coordinator(Execution):
 
     def run(self, steps: list[Step]) -> Rounds:
         for step in steps:
-            self.check_turn(step)
+            self.note_step(step)
         if self.deferred:
             self._advance_deferred(steps)
         return self._run(steps)

@@ -20,6 +20,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator
 from typing import Final
 
+from sentrio.cluster.machine.transactions.lookahead import Lookahead
 from sentrio.cluster.machine.transactions.messages import (
     ADOPT,
     CHECK,
@@ -180,6 +181,7 @@ class Execution(ABC):
     turns          checks the order of the steps while several plans are interleaved
     sources        the replies to the CHECK of scripts, by their first two words
     passed_pops    the pops whose keys before the last are missing, each with its context's words
+    lookaheads     for the latest moves between lists, by the same words
     staged_values  counts the large values that have been sent to their destinations
     adopted_bytes  the size of the small ones
     is_abandoned   returns whether the client no longer wants a reply
@@ -200,6 +202,7 @@ class Execution(ABC):
         self.turns: Turns | None = None
         self.sources: dict[tuple[bytes, bytes], tuple[bytes, int]] = {}
         self.passed_pops: list[list[bytes]] = []
+        self.lookaheads: dict[tuple[bytes, ...], Lookahead] = {}
         self.staged_values = 0
         self.adopted_bytes = 0
         self.is_abandoned: Callable[[], bool] = bool
@@ -238,12 +241,18 @@ class Execution(ABC):
 
         One of the kind DEFER is never executed earlier.
         """
-        self.check_turn(step)
+        self.note_step(step)
         step.is_awaited = is_awaited
         self.deferred.append(step)
 
-    def check_turn(self, step: Step) -> None:
-        """Raise OutOfTurn if a new step cannot take its place in the serial order."""
+    def note_step(self, step: Step) -> None:
+        """Note a new step. Raises OutOfTurn if it cannot take its place in the serial order."""
+        if step.is_write and self.lookaheads:
+            if step.kind == WRITE:
+                for ahead in self.lookaheads.values():
+                    ahead.note_write(step.slots[0], step.argv[0])
+            else:
+                self.lookaheads = {}
         turns = self.turns
         if turns is None:
             return

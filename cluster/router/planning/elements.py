@@ -10,6 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from sentrio.cluster.machine.transactions.lookahead import Lookahead
 from sentrio.cluster.machine.transactions.messages import CHECK, READ, TRIAL, WRITE
 from sentrio.cluster.machine.transactions.steps import Execution, Plan, Step, reply_with
 from sentrio.cluster.router.encoded import NULLS, read_items, read_number, read_text, write_items
@@ -19,6 +20,8 @@ from sentrio.node.protocol.resp import NULL_ARRAY, ReplyError, encode, encode_er
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.types.list.commands import ListMoveOptions
 from sentrio.node.types.stream.read_commands import ReadOptions
+
+MAX_LOOKAHEADS: Final = 16  # in one transaction. Each of its writes is compared with all
 
 ElementPlan = Callable[[Execution, Command, list[bytes], list[int]], Plan]
 """Takes the positions of the command's keys, which are locked."""
@@ -74,23 +77,31 @@ def plan_list_move(
     except ReplyError as error:
         return reply_with(encode_error(error.text))
     source, target = move.source, move.destination
-    bounds = (0, move.count - 1) if move.from_left else (-move.count, -1)
-    check = execution.make(CHECK, argv, key_slot(source))
-    peek = _read(execution, b"LRANGE", source, b"%d" % bounds[0], b"%d" % bounds[1])
-    test = _read(execution, b"LLEN", target)
-    yield from execution.run([check, peek, test])
-    if problem := find_error([check, peek]):
-        return reply_with(problem)
-    nothing = reply_with(check.reply or encode(None, execution.context.protocol))
-    items = read_items(peek.reply)
-    if not items or (move.exact and len(items) < move.count):
-        return nothing
-    if find_error([test]):
-        return reply_with(test.reply)
+    request = tuple(execution.context.words + argv)
+    ahead = execution.lookaheads.pop(request, None)
+    if ahead is None:
+        ahead = Lookahead(key_slot(source), key_slot(target), move.from_left)
+    items = ahead.items
+    if len(items) < move.count:
+        check = execution.make(CHECK, argv, key_slot(source))
+        peek = _peek(execution, move, move.count * ahead.moves)
+        test = _read(execution, b"LLEN", target)
+        yield from execution.run([check, peek, test])
+        if ahead.moves > 1 and find_error([peek]):
+            # The further elements may have made the reply too large.
+            return (yield from plan_list_move(execution, command, argv, positions))
+        if problem := find_error([check, peek]):
+            return reply_with(problem)
+        items = read_items(peek.reply)
+        if not items or (move.exact and len(items) < move.count):
+            return reply_with(check.reply or encode(None, execution.context.protocol))
+        if find_error([test]):
+            return reply_with(test.reply)
+        if not move.from_left:
+            items.reverse()
+    items, remaining = items[: move.count], items[move.count :]
     pop = _write(execution, b"LPOP" if move.from_left else b"RPOP", source, b"%d" % len(items))
     execution.defer(pop, False)
-    if not move.from_left:
-        items.reverse()
     # They are in the order of popping now, and then in that of the target.
     if move.to_left if move.one_by_one else not move.from_left:
         items.reverse()
@@ -98,7 +109,15 @@ def plan_list_move(
     push = _write(execution, b"LPUSH" if move.to_left else b"RPUSH", target, *elements)
     execution.defer(push, False)
     reply = write_items(items) if is_many else items[0]
+    if len(execution.lookaheads) < MAX_LOOKAHEADS and move.count == 1:
+        ahead.note_move(len(reply), remaining)
+        execution.lookaheads[request] = ahead
     return lambda: find_error([push]) or reply
+
+
+def _peek(execution: Execution, move: ListMoveOptions, count: int) -> Step:
+    bounds = (0, count - 1) if move.from_left else (-count, -1)
+    return _read(execution, b"LRANGE", move.source, b"%d" % bounds[0], b"%d" % bounds[1])
 
 
 def plan_set_move(
