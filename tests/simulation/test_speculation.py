@@ -18,7 +18,7 @@ from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import parse_info
 from tests.simulation.everything import Helper
 from tests.simulation.test_distributed_execution import count_requests
-from tests.simulation.test_exactly_once import Scene, play
+from tests.simulation.test_exactly_once import Scene, count_calls, play
 
 # Logs a job in both shards, and returns the length of the log.
 LOG_JOB: Final = """
@@ -231,6 +231,25 @@ def test_a_script_that_waits_for_no_reply_still_pauses(monkeypatch: pytest.Monke
         trio.lowlevel.add_instrument(timer)
         assert await client.call("EVAL", LOG_JOB, 2, "{b}log", "{a}counts", 250) == 252
         assert timer.longest_seconds < 0.02
+
+    play(scenario)
+
+
+def test_no_script_overtakes_one_that_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    """That would abort the attempt, and each script would run again."""
+    script = """
+    for _ = 1, ARGV[1] do redis.call('EXISTS', KEYS[2]) end
+    return redis.call('INCRBY', KEYS[1], 1)
+    """
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.call("EVAL", script, 2, "{b}count", "{a}missing", 2)
+        assert isinstance(scene.router, Helper)
+        StepTimer(scene.router, monkeypatch)
+        before = count_calls(scene.master, b"incrby")
+        requests = [("EVAL", script, 2, "{b}count", "{a}missing", count) for count in (50, 1)]
+        assert await client.pipeline(requests) == [2, 3]
+        assert count_calls(scene.master, b"incrby") - before == 2
 
     play(scenario)
 

@@ -176,8 +176,8 @@ class Coordinator(Execution):
     may ask for further locks, if a plan needs a reply before the commit.
 
     With ``collects_steps``, a plan that needs a reply yields an empty round instead of messages.
-    The caller may run other plans, add what they yield to ``collected``, and must then call
-    :meth:`send_collected` before it continues any of them.
+    The caller may run other plans, and must then call :meth:`send_collected` before it continues
+    any of them.
     """
 
     def __init__(
@@ -193,7 +193,6 @@ class Coordinator(Execution):
         self.shards: dict[object, _Shard] = {}  # by node
         self.before_first_round: Callable[[], None] | None = None
         self.collects_steps = False
-        self.collected: Round = []
         self._time = 0  # in Unix milliseconds: so far, the latest of the shards' clocks
         self._is_time_fixed = False
         self._driver = driver
@@ -290,9 +289,6 @@ class Coordinator(Execution):
         if self.before_first_round is not None:
             self.before_first_round()
             self.before_first_round = None
-        if self.collected:
-            messages, self.collected = self.collected, []
-            yield messages
         while True:
             shards = [shard for shard in self.shards.values() if shard.steps or shard.missing]
             if not shards:

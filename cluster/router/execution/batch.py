@@ -272,7 +272,7 @@ class Batch:
                 if interleaving is None:
                     running.finish = yield from running.enter(attempt)
                 else:
-                    interleaving.start(running)
+                    yield from interleaving.start(running)
             if interleaving is not None:
                 yield from interleaving.drain()
         finally:

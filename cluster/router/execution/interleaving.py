@@ -82,20 +82,20 @@ class Interleaving:
                     return True
         return False
 
-    def start(self, running: RunningPlan) -> None:
+    def start(self, running: RunningPlan) -> Rounds:
         """Run a plan until it needs a reply. Raises OutOfTurn."""
         attempt = self._attempt
         if not self.waiting:
             attempt.turns = None  # no earlier plan is left that could come too late
         elif attempt.turns is None:
             attempt.turns = Turns()
-        if self._resume(running):
-            self.waiting.append(running)
+        self.waiting.append(running)
+        yield from self._resume([running])
 
     def advance(self) -> Rounds:
         """Give the waiting plans their replies. Raises what the plans and the attempt raise."""
         yield from self._attempt.send_collected()
-        self.waiting = [running for running in self.waiting if self._resume(running)]
+        yield from self._resume(self.waiting)
 
     def drain(self) -> Rounds:
         """Run the waiting plans to their ends. Raises like :meth:`advance`."""
@@ -109,19 +109,26 @@ class Interleaving:
             running.plan.close()
         self.waiting = []
 
-    def _resume(self, running: RunningPlan) -> bool:
-        """Continue a plan. Return whether it has not ended."""
+    def _resume(self, plans: list[RunningPlan]) -> Rounds:
+        """Continue plans in turn, each until it has ended or needs a reply.
+
+        While a script pauses to let other work run, the later plans wait. They would overtake it.
+        """
         attempt = self._attempt
-        plan = running.enter(attempt)
-        try:
-            attempt.collected += next(plan)
-        except StopIteration as end:
-            running.finish = end.value
-            return False
-        running.context = attempt.context
-        running.is_in_script = attempt.is_in_script
-        running.is_ending = attempt.is_ending
-        return True
+        for running in plans:
+            while True:
+                try:
+                    messages = next(running.enter(attempt))
+                except StopIteration as end:
+                    running.finish = end.value
+                    break
+                running.context = attempt.context
+                running.is_in_script = attempt.is_in_script
+                running.is_ending = attempt.is_ending
+                if not messages:
+                    break
+                yield messages
+        self.waiting = [running for running in self.waiting if running.finish is _NO_REPLY]
 
 
 def _conflict(one: Locks, other: Locks) -> bool:
