@@ -145,6 +145,7 @@ class Hub:
         self.confirmer = Confirmer()  # is asked after them about replies that depend on the data
         # Set while a barrier waits for the disk. The hub then waits briefly for larger batches.
         self.group_commit = False
+        self.is_lingering = False
         self._last_batch_size = 0  # the number of clients in the last such batch
 
         # Pauses, in which the other tasks run. `urgent` holds the components whose tasks must run
@@ -342,7 +343,12 @@ class Hub:
                 busy = bool(self.pending or self.runnable)
                 if read_handlers.delayed:
                     timeout_ms = min(timeout_ms, SHORT_POLL_TIMEOUT_MS)
-                self._ready = self._poll(0 if busy else timeout_ms)
+                if self.is_lingering and not busy:
+                    self._ready = self._poll(SHORT_POLL_TIMEOUT_MS)
+                    self.is_lingering = len(self._ready) > 0
+                    busy = True  # so that the barriers run
+                else:
+                    self._ready = self._poll(0 if busy else timeout_ms)
                 if read_handlers.delayed and (
                     not self._ready or engine.clock.monotonic_ns() >= read_handlers.delay_end
                 ):
@@ -451,6 +457,14 @@ class Hub:
         if not self._serving and not self._wake_sent:
             self._wake_sent = True
             self._wake_sender.send(b"!")
+
+    def linger(self) -> None:
+        """Set ``is_lingering``, for a barrier that holds work back while requests keep coming.
+
+        When none has come for a millisecond, the hub clears the flag and runs the barriers.
+        """
+        self.is_lingering = True
+        self.wake()
 
     def _receive(self, connection: Connection) -> None:
         parser = connection.parser

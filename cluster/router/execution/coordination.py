@@ -16,6 +16,7 @@ from sentrio.cluster.machine.transactions.steps import Execution, Plan
 from sentrio.cluster.router.client import Client
 from sentrio.cluster.router.execution.batch import Batch, BatchDriver
 from sentrio.cluster.router.execution.job import Job
+from sentrio.cluster.router.execution.linger import Linger
 from sentrio.cluster.router.execution.masters import Masters
 from sentrio.cluster.router.planning.planner import Planner, is_script
 from sentrio.cluster.router.planning.scripts import identify_script
@@ -56,6 +57,7 @@ class Coordination(BatchDriver):
         self._queue: deque[Job] = deque()  # none of them follows an unanswered request
         self._cautious: dict[int, int] = {}  # runs until it is forgiven, by `identify_script`
         self._current: Batch | None = None  # the one that the queue waits for
+        self._linger = Linger(dispatcher.hub)
         dispatcher.distribute = self._distribute
 
     def count_jobs(self) -> int:
@@ -142,6 +144,8 @@ class Coordination(BatchDriver):
             current = self._current
             if current is not None and now_ns - current.created_ns < MAX_DELAY_NS:
                 return
+            if self._linger.must_wait(len(self._queue), now_ns):
+                return
             jobs = self._take_jobs()
             if len(jobs) == 1 and not jobs[0].request.is_distributed:
                 jobs[0].request.may_share = False  # nothing has joined it, so its node is faster
@@ -213,6 +217,10 @@ class Coordination(BatchDriver):
         del self.batches[batch]
         if self._current is batch:
             self._current = None
+            if not unexecuted:
+                clients = len({job.client for job in batch.jobs})
+                now_ns = self.dispatcher.engine.ended_ns
+                self._linger.note_end(clients, len(self._queue), batch.created_ns, now_ns)
         self._release(batch)
         executed = len(batch.jobs) - len(unexecuted)
         self.executed += executed

@@ -1,0 +1,56 @@
+"""Delays a batch until the clients of the last one have sent their next requests.
+
+Busy clients otherwise fall into two groups, each of which waits while the other's batch runs. In
+one group they need half as many commits, and wait only for each other's requests to arrive.
+PostgreSQL's ``commit_delay`` and Kafka's ``linger.ms`` have the same purpose.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from sentrio.node.server.hub import Hub
+
+MIN_CLIENTS: Final = 4  # fewer gain too little
+MAX_LINGER_NS: Final = 4_000_000  # and no longer than the last batch has taken
+SKIPPED_BATCHES: Final = 32  # after a wait in which fewer than half of the clients have returned
+
+
+class Linger:
+    """Decides when the next batch starts. All times are monotonic."""
+
+    def __init__(self, hub: Hub) -> None:
+        self._hub = hub
+        self._queued = 0  # jobs that were in the queue when the last batch ended
+        self._clients = 0  # of that batch; 0 if the next one starts at once
+        self._until_ns = 0
+        self._is_waiting = False
+        self._skipped = 0  # batches that are still to start at once
+
+    def note_end(self, clients: int, queued: int, began_ns: int, now_ns: int) -> None:
+        """Expect the ``clients`` of a batch that has just ended, besides the ``queued`` jobs."""
+        if self._skipped:
+            self._skipped -= 1
+        elif clients + queued >= MIN_CLIENTS:
+            self._clients = clients
+            self._queued = queued
+            self._until_ns = now_ns + min(now_ns - began_ns, MAX_LINGER_NS)
+
+    def must_wait(self, queued: int, now_ns: int) -> bool:
+        """Return whether to wait for more jobs. If so, the hub soon runs its barriers again."""
+        if not self._clients:
+            return False
+        hub = self._hub
+        returned = queued - self._queued
+        if returned < self._clients and now_ns < self._until_ns:
+            if not self._is_waiting:
+                self._is_waiting = True
+                hub.linger()
+            if hub.is_lingering:
+                return True
+        if self._is_waiting and 2 * returned < self._clients:
+            self._skipped = SKIPPED_BATCHES
+        self._is_waiting = hub.is_lingering = False
+        self._clients = 0
+        return False
