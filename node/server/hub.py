@@ -339,21 +339,21 @@ class Hub:
         # long as two. They are thus delayed by about POLL_TIMEOUT_MS, or by one slow request.
         pause_ns = self._turn_end + (TURN_NS if timeout_ms == POLL_TIMEOUT_MS else 0)
         while True:
+            was_lingering = self.is_lingering
             if not self._ready:
                 busy = bool(self.pending or self.runnable)
                 if read_handlers.delayed:
                     timeout_ms = min(timeout_ms, SHORT_POLL_TIMEOUT_MS)
-                if self.is_lingering and not busy:
+                if was_lingering and not busy:
                     self._ready = self._poll(SHORT_POLL_TIMEOUT_MS)
                     self.is_lingering = len(self._ready) > 0
-                    busy = True  # so that the barriers run
                 else:
                     self._ready = self._poll(0 if busy else timeout_ms)
                 if read_handlers.delayed and (
                     not self._ready or engine.clock.monotonic_ns() >= read_handlers.delay_end
                 ):
                     self._ready += read_handlers.end_delay()
-                if not self._ready and not busy:
+                if not self._ready and not busy and not was_lingering:
                     self._paused_ns = 0
                     return True
             self._serving = True
@@ -362,6 +362,8 @@ class Hub:
             self._handle_ready()
             if self.group_commit and self.pending:
                 self._fill_batch()
+            if was_lingering and not self.pending:
+                self.barriers.run()  # otherwise they run only before replies
             self.flush()
             self._serving = False
             if engine.ended_ns > self._turn_end:

@@ -1,4 +1,4 @@
-"""CLUSTER LONGEST_WAIT, by which routers agree on whose blocked client gets the next element.
+"""CLUSTER WAIT_RANK, by which routers agree on whose blocked client gets the next element.
 
 A client whose keys are on several shards waits in its router. Each router tells a key's node for
 how long its first client has been waiting, and learns how many routers have an earlier one. Only
@@ -57,7 +57,7 @@ class WaiterRegistry(ClusterFamily):
         return (GROUP,)
 
     @GROUP.command(
-        "cluster|longest_wait",
+        "cluster|wait_rank",
         5,
         "readonly admin noscript no_multi skip_monitor skip_slowlog",
         keys=[key("RO", 2)],
@@ -68,7 +68,7 @@ class WaiterRegistry(ClusterFamily):
         categories="-read",
         doc_flags=("syscmd",),
     )
-    def longest_wait(self, ctx: Session, argv: list[bytes]) -> Reply:
+    def wait_rank(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Set the connection's entry, or remove it for a wait of 0. Return how many are earlier.
 
         The reply is null if no other router uses the command, so the entry need not be removed. A

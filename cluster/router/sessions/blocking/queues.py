@@ -47,7 +47,7 @@ MAX_SPANNING_AGE_NS: Final = 5_000_000_000
 MAX_DEFERRAL_NS: Final = 50_000_000
 UNLIMITED: Final = 1 << 200  # an offer that wakes all members of a queue
 TRACKING: Final = [b"CLIENT", b"TRACKING", b"ON"]
-LONGEST_WAIT: Final = [b"CLUSTER", b"LONGEST_WAIT"]
+WAIT_RANK: Final = [b"CLUSTER", b"WAIT_RANK"]
 WRONG_TYPE: Final = b"-WRONGTYPE "
 
 QueueName = tuple[int, bytes, int, bytes]
@@ -239,10 +239,10 @@ class KeyQueue:
         self._notified, self._notified_next = self._notified_next, []
         self._reading_serial = self._table.serial
         if self.name[2] in (LIST, SORTED_SET, GROUP):  # the kinds in which an element serves one
-            self._announce(self._find_longest_wait())
+            self._announce(self._find_max_wait())
         self._table.send_reading(self, _make_reading(self.key, self.name[2]), self._take_reading)
 
-    def _find_longest_wait(self) -> int:
+    def _find_max_wait(self) -> int:
         """Return the microseconds of the longest wait that one element can end, or 0 if none."""
         for member, minimum in self.members.items():
             if minimum == 1:
@@ -250,11 +250,11 @@ class KeyQueue:
         return 0
 
     def _announce(self, waited_us: int) -> None:
-        argv = [*LONGEST_WAIT, self.key, self.name[3], b"%d" % waited_us]
+        argv = [*WAIT_RANK, self.key, self.name[3], b"%d" % waited_us]
         self._table.send(self, argv, self._take_rank)
 
     def _take_rank(self, wire: bytes) -> None:
-        """Take the reply to LONGEST_WAIT. After an error, the routers simply compete."""
+        """Take the reply to WAIT_RANK. After an error, the routers simply compete."""
         self._has_entry = wire[0] != ERROR and wire not in NULLS
         self._earlier_routers = read_number(wire) if self._has_entry else 0
 
