@@ -19,7 +19,14 @@ from typing import Final
 from sentrio.cluster.machine.slots import pattern_slot
 from sentrio.cluster.machine.state import ClusterNode, State, slot_bits
 from sentrio.cluster.mode.endpoints import ENDPOINT_IP, find_audience, find_host_and_port
-from sentrio.node.engine.command import MAY_REPLICATE, MOVABLEKEYS, READONLY, WRITE, Command
+from sentrio.node.engine.command import (
+    MAY_REPLICATE,
+    MOVABLEKEYS,
+    NO_MANDATORY_KEYS,
+    READONLY,
+    WRITE,
+    Command,
+)
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.proxies import DISTRIBUTED, note_refusal, serves_router
@@ -113,7 +120,7 @@ class Redirector:
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Return None if the request may be executed here, otherwise an error for the client."""
         asking = session.asking
-        if asking and _ends_asking(session, command.name):
+        if asking and _ends_asking(session, command):
             session.asking = False
         kind = self._find_kind(command)
         if kind == NO_KEYS:
@@ -473,15 +480,16 @@ def _spans_databases(command: Command, argv: list[bytes], db: Database) -> bool:
     return command.name == b"move"
 
 
-def _ends_asking(session: Session, name: bytes) -> bool:
+def _ends_asking(session: Session, command: Command) -> bool:
     """Return whether this command clears ASKING, which lasts for one command or transaction.
 
     During a script the flag stays set, and is cleared when the script ends.
     """
+    name = command.name
     if session.transaction is None:
         if name in (b"asking", b"multi", b"cluster|completions"):
             return False
-        return not name.startswith((b"eval", b"fcall"))
+        return not command.flags & NO_MANDATORY_KEYS
     return name in (b"exec", b"discard")
 
 

@@ -52,7 +52,8 @@ class SessionPool:
         session.user = caller.user
         session.gate = caller.gate & (GATE_READS | GATE_RESTRICTED)
         session.from_master = caller.from_master
-        session.asking = caller.asking
+        # EXEC keeps ASKING for its scripts. It says nothing about keys that a module finds itself.
+        session.asking = caller.asking and not caller.in_exec
         session.modes.read_only = caller.modes.read_only
         return session
 

@@ -10,7 +10,9 @@ import pytest
 from sentrio.cluster.machine.state import FAIL, MASTER, MIGRATE_TO, PFAIL, ClusterNode
 from sentrio.cluster.mode.component import ClusterMode
 from sentrio.cluster.mode.routing import EACH, FIRST, NO_KEYS, PAIRS, PATTERNS, SPECIFIED, find_kind
+from sentrio.modules import Context, Module
 from sentrio.node.engine.component import find_component
+from sentrio.node.module_api.component import Modules
 from sentrio.node.protocol.client_addresses import parse_addresses
 from sentrio.node.protocol.slots import key_slot
 from tests.inprocess import FakeClock, LocalClient, LocalServer, follow_log, read_log
@@ -157,6 +159,35 @@ def test_asking_holds_for_all_scripts_of_a_transaction(client: LocalClient) -> N
     for _ in range(2):
         assert client("EVAL", "return redis.call('INCR', KEYS[1])", 1, THEIRS) == QUEUED
     assert client("EXEC") == [1, 2]
+    assert client("GET", THEIRS) == moved(THEIRS)
+
+
+@pytest.mark.parametrize("way", ["alone", "in a script", "beside a script"])
+@pytest.mark.parametrize("name", ["peek", "evaluate"])
+def test_asking_does_not_cover_the_undeclared_keys_of_a_module(
+    node: LocalNode, client: LocalClient, name: str, way: str
+) -> None:
+    def peek(ctx: Context, undeclared: bytes) -> object:
+        return ctx.call("GET", undeclared)
+
+    module = Module("demo")
+    module.command(name)(peek)
+    find_component(node.engine.components, Modules).load(module, module.name)
+    assert client("CLUSTER", "SETSLOT", key_slot(THEIRS.encode()), "IMPORTING", OTHER) == OK
+    client("ASKING")
+    if way == "alone":
+        reply = client(name, THEIRS)
+    elif way == "in a script":
+        reply = client("EVAL", "return redis.pcall(unpack(ARGV))", 0, name, THEIRS)
+    else:
+        for words in (["MULTI"], ["EVAL", "return 1", "0"], [name, THEIRS]):
+            client(*words)
+        replies = client("EXEC")
+        assert isinstance(replies, list)
+        reply = replies[1]
+    # The key may still be at the slot's owner, so null would be wrong.
+    assert isinstance(reply, Error)
+    assert reply.text.endswith(moved(THEIRS).text)
     assert client("GET", THEIRS) == moved(THEIRS)
 
 
