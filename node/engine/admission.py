@@ -123,7 +123,7 @@ def admit(session: Session, command: Command, argv: list[bytes]) -> Reply:
     if gate & GATE_NO_KEYSPACE and flags & (READONLY | WRITE | MAY_REPLICATE):
         return refuse(session, command, Error(b"ERR Replica can't interact with the keyspace"))
     if gate & GATE_MULTI and session.transaction is not None and command.name not in NEVER_QUEUED:
-        session.transaction.add(command, argv)
+        session.transaction.add(command, argv, engine.table.find_flags(command, argv))
         return QUEUED
     return None
 

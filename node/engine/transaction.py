@@ -38,12 +38,12 @@ class Transaction:
         self.is_asking = False  # it follows ASKING, which also holds for its scripts' commands
         self.database = -1  # the one that the last queued SELECT names; negative without any
 
-    def add(self, command: Command, argv: list[bytes]) -> None:
-        """Queue a client's request."""
+    def add(self, command: Command, argv: list[bytes], flags: int) -> None:
+        """Queue a client's request. ``flags`` are the request's, which a script may declare."""
         self.queue.append(QueuedCommand(command, argv))
         for argument in argv:
             self.memory += len(argument) + ARGUMENT_MEMORY
-        self.flags |= command.flags
+        self.flags |= command.flags | flags  # the command's too: a function may be replaced
         if command.name == b"select":
             index = parse_integer(argv[1])
             if index is not None and index >= 0:

@@ -134,8 +134,9 @@ def _make_typed(reply: Reply, kind: type) -> Value:
 
 def _read(wire: bytes, protocol: int) -> Value:
     """Return the value of an encoded reply."""
-    if protocol == 3:
-        return make_value(parse_reply(wire, 0)[0], 3)  # hiredis does not tell RESP3's types apart
+    # hiredis tells neither RESP3's types apart, nor a status from a string.
+    if protocol == 3 or b"\n+" in wire:
+        return make_value(parse_reply(wire, 0)[0], protocol)
     import hiredis  # few scripts get such a reply
 
     reader = hiredis.Reader()

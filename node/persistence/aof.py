@@ -674,7 +674,7 @@ class AppendOnlyFile(Component):
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Refuse writes. Refuse PING, too, so that monitoring notices."""
         text = b"MISCONF Errors writing to the AOF file: %b" % self.writer.error.encode()
-        return reject_writes(session, command, text)
+        return reject_writes(session, command, argv, text)
 
     # Shutdown.
 

@@ -388,7 +388,7 @@ class Snapshots(Component):
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Refuse writes. Refuse PING, too, so that monitoring notices."""
-        return reject_writes(session, command, MISCONF)
+        return reject_writes(session, command, argv, MISCONF)
 
     # Shutdown.
 

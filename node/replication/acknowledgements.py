@@ -115,7 +115,9 @@ class Acknowledgements(Component):
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Refuse writes while there are too few good replicas."""
-        flags = session.queued_flags if command.name == b"exec" else command.flags
+        flags = self.engine.table.find_flags(command, argv)
+        if command.name == b"exec":
+            flags = session.queued_flags
         if flags & WRITE and self.count_good() < self._min_replicas:
             return NO_REPLICAS
         return None

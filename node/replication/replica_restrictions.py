@@ -96,7 +96,8 @@ class ReplicaRestrictions(Component):
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Refuse writes, or everything that needs current data, as configured."""
-        flags = command.flags
+        table = self.engine.table
+        flags = table.find_flags(command, argv)
         if session.modes.follows_redirects and not self._role.clustered:
             wanted = flags | session.queued_flags if command.name == b"exec" else flags
             if self._failover.state == IN_PROGRESS:
@@ -110,8 +111,9 @@ class ReplicaRestrictions(Component):
             if not flags & STALE:
                 return MASTER_DOWN
             if command.name == b"exec" and session.transaction is not None:
-                if not all(queued.command.flags & STALE for queued in session.transaction.queue):
-                    return MASTER_DOWN
+                for queued in session.transaction.queue:
+                    if not table.find_flags(queued.command, queued.argv) & STALE:
+                        return MASTER_DOWN
         return None
 
     def _redirect(self, session: Session, command: Command) -> Reply:

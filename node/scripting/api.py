@@ -165,6 +165,8 @@ class Api:
         command = self._runner.engine.table.find(arguments)
         if type(command) is not Command:
             return {b"err": b"ERR Invalid command passed to redis.acl_check_cmd()"}
+        if not command.accepts(len(arguments)):
+            return {b"err": b"ERR Wrong number of args for redis.acl_check_cmd()"}
         return self._runner.may_call(command, arguments)
 
     def breakpoint(self, arguments: list[Any]) -> Value:

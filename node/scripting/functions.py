@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.arguments import cut_at_nul, help_reply, script_key_count, subcommand_error
-from sentrio.node.engine.command import MAY_REPLICATE, WRITE, Command, Group
+from sentrio.node.engine.command import Command, Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
@@ -20,9 +20,9 @@ from sentrio.node.protocol import pattern as patterns
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError, SetReply, Status
 from sentrio.node.rdb.format import RdbError
 from sentrio.node.rdb.payload import DumpError, dump_libraries, is_portable, load_libraries
-from sentrio.node.scripting.flags import NO_WRITES, name_flags, parse_script_shebang
+from sentrio.node.scripting.flags import name_flags, parse_script_shebang
 from sentrio.node.scripting.libraries import Library, LibraryCompiler, parse_library_shebang
-from sentrio.node.scripting.runner import Script
+from sentrio.node.scripting.runner import Script, adapt_flags
 from sentrio.node.scripting.scripts import CHANGED_KEYS, READ_FLAGS, READ_KEYS, WRITE_FLAGS, Scripts
 from sentrio.node.services.diagnostics.core_stats import ScriptUsage
 
@@ -93,7 +93,7 @@ class Functions(Component):
         return usage
 
     def _read_flags(self, command: Command, argv: list[bytes]) -> int:
-        """Return a command's flags, adapted to those of its script (``scriptFlagsToCmdFlags``)."""
+        """Return a command's flags, adapted to those of the script that it names."""
         flags: int | None = None
         if command.name.startswith(b"fcall"):
             if not self.engine.suspension.is_active:
@@ -106,17 +106,15 @@ class Functions(Component):
         else:
             with contextlib.suppress(ReplyError):
                 flags, _ = parse_script_shebang(argv[1])
-        if flags is None:
-            return command.flags
-        return command.flags & ~MAY_REPLICATE | (0 if flags & NO_WRITES else WRITE)
+        return adapt_flags(command.flags, flags)
 
-    def find_source(self, function: bytes) -> tuple[Script, bytes]:
-        """Return a function and the text of its library. Raises ReplyError."""
+    def find_source(self, function: bytes) -> bytes:
+        """Return the text of a function's library. Raises ReplyError."""
         self._synchronize()
         script = self.functions.get(function.lower())
         for library in self.libraries.values():
             if script is not None and library.functions.get(script.name) is script:
-                return script, library.text
+                return library.text
         raise ReplyError(NO_FUNCTION)
 
     # Compiling.

@@ -61,6 +61,9 @@ TO_REPLICAS: Final = 2
 TO_ALL: Final = 3
 
 OOM: Final = b"OOM command not allowed when used memory > 'maxmemory'."
+NOT_ALLOWED_OOM: Final = (
+    b"OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'"
+)
 CROSS_SLOT: Final = b"ERR Script attempted to access keys that do not hash to the same slot"
 NOT_ON_CLUSTER: Final = b"ERR Can not run script on cluster, 'no-cluster' flag is set."
 NOT_LOCAL: Final = b"ERR Script attempted to access a non local key in a cluster node"
@@ -85,14 +88,20 @@ def _placeholder(ctx: Session, argv: list[bytes]) -> Reply:
     """Represent a script as a command in calls to the guards. Never executed."""
 
 
+def adapt_flags(command_flags: int, script_flags: int | None) -> int:
+    """Return a command's flags, adapted to those of its script (``scriptFlagsToCmdFlags``)."""
+    if script_flags is None:
+        return command_flags
+    flags = command_flags & ~(MAY_REPLICATE | STALE)
+    if not script_flags & NO_WRITES:
+        flags |= WRITE | (0 if script_flags & ALLOW_OOM else DENYOOM)
+    return flags | (STALE if script_flags & ALLOW_STALE else 0)
+
+
 def _make_check(flags: int | None) -> Command:
     """Return a command with the flags that follow from a script's."""
     command = Command(_CHECKS.specs[0], _placeholder)
-    if flags is not None:
-        if not flags & NO_WRITES:
-            command.flags |= WRITE | (0 if flags & ALLOW_OOM else DENYOOM)
-        if flags & ALLOW_STALE:
-            command.flags |= STALE
+    command.flags = adapt_flags(command.flags, flags)
     return command
 
 
@@ -296,13 +305,14 @@ class Runner:
     ) -> bytes | None:
         """Return the error of a script that cannot run now, or None.
 
-        Scripts with flags are checked like commands with such flags.
+        The guards have checked the request by its script's flags. But in a transaction, the script
+        may have been loaded or replaced since.
         """
         engine = self.engine
         check = script.check
         if engine.guards.is_active and not caller.from_master:
             if engine.is_full and check.flags & DENYOOM:
-                return OOM
+                return NOT_ALLOWED_OOM
             refusal = engine.guards.ask(STAGE_DISK, STAGE_REPLICA, caller, check, argv)
             if refusal is not None:
                 return _text(refusal)

@@ -211,14 +211,15 @@ class Scripts(Component):
         self.texts = {}
         self._evaluated = {}
 
-    def find_source(self, word: bytes, is_digest: bool) -> tuple[Script, bytes]:
-        """Return the script that EVAL or EVALSHA names, and its text. Raises ReplyError."""
+    def find_source(self, word: bytes, is_digest: bool, sender: Session | None) -> bytes:
+        """Return the text that EVAL or EVALSHA names, and cache it. Raises ReplyError."""
         if not is_digest:
-            return self.find(word), word
+            self.find(word, sender)
+            return word
         digest = word.lower()
         if digest not in self.scripts:
             raise ReplyError(NO_SCRIPT)
-        return self.scripts[digest], self.texts[digest]
+        return self.texts[digest]
 
     def _compile(self, text: bytes, digest: bytes) -> Script:
         flags, body = parse_script_shebang(text)
@@ -385,7 +386,7 @@ class Scripts(Component):
     )
     def show(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the text of a script, as Valkey does."""
-        return self.find_source(argv[2], True)[1]
+        return self.find_source(argv[2], True, None)
 
     @GROUP.command(
         "script|debug",

@@ -10,7 +10,7 @@ import pytest
 
 from sentrio.testing import ServerProcess, free_port, wait_until
 from tests.conftest import StartServer
-from tests.wire import OK, Client, Error, info
+from tests.wire import OK, Client, Error, Reply, info
 
 READ: Final = "return redis.call('GET', 'a')"
 WRITE: Final = "return redis.call('SET', 'a', 1)"
@@ -80,11 +80,15 @@ def test_checks(
         server: ServerProcess = start("--save", "", "--enable-protected-configs", "yes")
         with Client(server) as client:
             prepare(client, tmp_path)
-            found = {}
+            found: dict[tuple[str, str], Reply] = {}
             for text in SCRIPTS:
                 for command in ("EVAL", "EVAL_RO"):
                     reply = client(command, text, 0)
                     found[command, text] = reply.text if isinstance(reply, Error) else reply
+                # Redis 7.0 queues nothing while memory is full. `test_script_rules.py` has that.
+                if prepare is not fill_memory:
+                    for words in (["MULTI"], ["EVAL", text, "0"], ["EXEC"]):
+                        found[f"queued: {words[0]}", text] = client(*words)
             # So that the server exits although it cannot save.
             assert client("CONFIG", "SET", "save", "") == OK
             replies.append(found)

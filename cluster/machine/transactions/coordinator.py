@@ -30,6 +30,7 @@ from mypy_extensions import mypyc_attr
 
 from sentrio.cluster.machine.transactions.locks import WHOLE_SHARD, Locks
 from sentrio.cluster.machine.transactions.messages import (
+    ADMIT,
     CHECK,
     COMMIT,
     CONTEXT,
@@ -43,6 +44,7 @@ from sentrio.cluster.machine.transactions.messages import (
     MORE,
     OFFLOAD,
     OOM_CONTEXT,
+    PERMIT,
     PREPARE,
     QUICK,
     READ,
@@ -149,7 +151,7 @@ class _Shard:
         "steps",
         "sent",
         "deferred",
-        "is_changed",
+        "writes",
         "is_open",
         "is_started",
         "is_prepared",
@@ -163,10 +165,14 @@ class _Shard:
         self.steps: list[Step] = []  # for the next request
         self.sent: list[Step] = []  # those that the last request must answer
         self.deferred: list[Step] = []  # those that the commit answers
-        self.is_changed = False
+        self.writes = 0  # the steps that may change it, apart from refused ones
         self.is_open = False  # it may have a part of the transaction
         self.is_started = False  # that part has got its first locks
         self.is_prepared = False  # that part may be prepared
+
+    @property
+    def is_changed(self) -> bool:
+        return self.writes > 0
 
 
 class Coordinator(Execution):
@@ -329,7 +335,7 @@ class Coordinator(Execution):
     def _assign(self, step: Step) -> None:
         shard = self._find_shard(step.slots[0])
         shard.steps.append(step)
-        shard.is_changed |= step.is_write
+        shard.writes += step.is_write
 
     # The commit.
 
@@ -512,6 +518,9 @@ class Coordinator(Execution):
             if not self._is_time_fixed or not self._time:
                 self._time = max(self._time, int(items[2][1:-2]))
         if status == REFUSED:
+            # A script may go on, and then needs no commit at a node that refuses writes.
+            for step in shard.sent[len(items) - FIRST_REPLY - 1 :]:
+                shard.writes -= step.is_write
             raise StepRefused(items[-1])
         if status != DONE:
             raise AttemptFailed(status == LOCKED)
@@ -526,7 +535,7 @@ class Coordinator(Execution):
 
 def _needs_time(steps: list[Step]) -> bool:
     """Return whether any of these steps sees data before the commit."""
-    return any(step.kind != DEFER and step.kind != CHECK for step in steps)
+    return any(step.kind not in (DEFER, CHECK, ADMIT, PERMIT) for step in steps)
 
 
 def _want(shard: _Shard, slot: int, is_exclusive: bool) -> None:

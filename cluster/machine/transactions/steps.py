@@ -21,11 +21,13 @@ from collections.abc import Callable, Generator
 from typing import Final
 
 from sentrio.cluster.machine.transactions.messages import (
+    ADMIT,
     ADOPT,
     CHECK,
     DEFER,
     EXPORT,
     GIVE,
+    PERMIT,
     STAGE,
     WRITE,
 )
@@ -107,7 +109,7 @@ class Step:
         self.is_write = kind in (WRITE, EXPORT, ADOPT, STAGE, DEFER)
         self.is_checked = True
         self.is_global = False
-        self.has_keys = kind != CHECK and kind != GIVE
+        self.has_keys = kind not in (CHECK, GIVE, ADMIT, PERMIT)
         self.is_awaited = True
         self.may_offload = False
         self.reply = b""

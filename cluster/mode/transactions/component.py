@@ -26,15 +26,13 @@ from sentrio.cluster.mode.transactions.expirations import Expirations
 from sentrio.cluster.mode.transactions.guard import LockGuard
 from sentrio.cluster.mode.transactions.workspace import LOG_NAME, Workspace
 from sentrio.node.composition import DATA_GROUPS, NodeComponents
-from sentrio.node.engine.command import DENYOOM
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_ROUTE
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.keyspace.keyspace import STAGED_PREFIX
-from sentrio.node.protocol.resp import Reply, ReplyError, encode_request
+from sentrio.node.protocol.resp import Reply, encode_request
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.replication.sync.availability import SyncState
-from sentrio.node.scripting.runner import OOM
 from sentrio.node.server.barriers import BARRIER_SLOT_LOCKS
 from sentrio.node.server.waiting import wait_for_script
 
@@ -311,15 +309,13 @@ class ShardTransactions(Component):
                 "in with masteruser and masterauth."
             )
 
-    def _check_script(self, command: Command, argv: list[bytes]) -> Reply:
+    def _check_script(self, link: Session | None, command: Command, argv: list[bytes]) -> Reply:
         """Return a script's source and the memory limit of Lua. Raises ReplyError."""
         if command.name.startswith(b"fcall"):
-            script, source = self._node.functions.find_source(argv[1])
+            source = self._node.functions.find_source(argv[1])
         else:
             is_digest = command.name.startswith(b"evalsha")
-            script, source = self._node.scripts.find_source(argv[1], is_digest)
-        if self.engine.is_full and script.check.flags & DENYOOM:
-            raise ReplyError(OOM)
+            source = self._node.scripts.find_source(argv[1], is_digest, link)
         return [source, self._node.scripts.runner.memory_limit]
 
     # The logged state. A master that reloads its data (DEBUG RELOAD) keeps it.

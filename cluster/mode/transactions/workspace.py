@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from sentrio.cluster.machine.transactions.messages import (
+    ADMIT,
     ADOPT,
     APPLY,
     CHECK,
@@ -24,6 +25,7 @@ from sentrio.cluster.machine.transactions.messages import (
     GIVE,
     OFFLOAD,
     OOM_CONTEXT,
+    PERMIT,
     QUICK,
     READ,
     RECEIVE,
@@ -75,7 +77,7 @@ class Workspace:
         self,
         engine: Engine,
         data_groups: Sequence[Group],
-        check_script: Callable[[Command, list[bytes]], Reply],
+        check_script: Callable[[Session | None, Command, list[bytes]], Reply],
     ) -> None:
         self.in_place = InPlaceWrites(engine)
         self.transfers = Transfers(engine, self.in_place)
@@ -138,7 +140,12 @@ class Workspace:
     def _run(self, part: TransactionPart, kind: bytes, argv: list[bytes]) -> Reply:
         session = self._session
         if kind == CHECK:
-            return self._check(self._admit(part, argv, False), argv)
+            return self._check(part, self._admit(part, argv, False), argv)
+        if kind == PERMIT:
+            return self._permit(argv[0], argv[1:])
+        if kind == ADMIT:
+            self._admit_write(part, self._find_command(argv), argv)
+            return OK
         if kind == ADOPT:
             return self._adopt(part, argv)
         if kind in (SEND, RECEIVE, STAGE):
@@ -225,13 +232,18 @@ class Workspace:
             self._logins[name, password] = user
         return user
 
-    def _admit(self, part: TransactionPart, argv: list[bytes], is_executed: bool = True) -> Command:
-        """Return the command of a step, if it may run. Raises StepRefused."""
-        engine, session = self._engine, self._session
-        command = engine.table.find(argv) if self._is_checked else engine.table.find_logged(argv)
+    def _find_command(self, argv: list[bytes]) -> Command:
+        table = self._engine.table
+        command = table.find(argv) if self._is_checked else table.find_logged(argv)
         if type(command) is not Command:
             assert type(command) is Error
             raise _refuse(command.text)
+        return command
+
+    def _admit(self, part: TransactionPart, argv: list[bytes], is_executed: bool = True) -> Command:
+        """Return the command of a step, if it may run. Raises StepRefused."""
+        engine, session = self._engine, self._session
+        command = self._find_command(argv)
         if is_executed and not self._is_allowed(command, argv):
             raise _refuse(refusals.NOT_A_STEP % command.name)
         if not command.accepts(len(argv)):
@@ -241,14 +253,21 @@ class Workspace:
                 refusal = guard(session, command, argv)
                 if type(refusal) is Error:
                     raise _refuse(refusal.text)
-        if session.gate:
-            denial = engine.users.check(session, command, argv, b"toplevel")
-            if denial is not None:
-                command.rejected += 1
-                raise _refuse(b"NOPERM " + denial.explain(session.user.name))
+        if session.gate and (denial := self._find_denial(command, argv, b"toplevel")):
+            raise _refuse(denial)
         if is_executed and command.flags & commands.WRITE:
             self._admit_write(part, command, argv)
         return command
+
+    def _find_denial(self, command: Command, argv: list[bytes], context: bytes) -> bytes:
+        """Return why the user may not send a request, or b"". With a ``context``, log it."""
+        session = self._session
+        if context:
+            denial = self._engine.users.check(session, command, argv, context)
+            command.rejected += denial is not None
+        else:
+            denial = session.user.check(command, argv, session.db.index)
+        return b"" if denial is None else b"NOPERM " + denial.explain(session.user.name)
 
     def _admit_write(self, part: TransactionPart, command: Command, argv: list[bytes]) -> None:
         """Apply the rules of memory and disk, as to a client's command or to a script's."""
@@ -274,11 +293,20 @@ class Workspace:
 
     # Steps.
 
-    def _check(self, command: Command, argv: list[bytes]) -> Reply:
+    def _permit(self, context: bytes, argv: list[bytes]) -> Reply:
+        command = self._find_command(argv)
+        if not command.accepts(len(argv)):
+            raise _refuse(wrong_arity(command).text)
+        denial = self._find_denial(command, argv, context) if self._session.gate else b""
+        return Error(denial) if denial else OK
+
+    def _check(self, part: TransactionPart, command: Command, argv: list[bytes]) -> Reply:
         if not command.flags & commands.NO_MANDATORY_KEYS:
             return self.gathered.run_without_data(self._session, command, argv)
+        if self._engine.table.find_flags(command, argv) & commands.WRITE:
+            self._admit_write(part, command, argv)
         try:
-            return self._check_script(command, argv)
+            return self._check_script(self._link, command, argv)
         except ReplyError as error:
             return Error(error.text)
 

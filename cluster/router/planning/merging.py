@@ -29,7 +29,12 @@ def merge_sum(parts: list[bytes]) -> bytes:
 
 
 def merge_min(parts: list[bytes]) -> bytes:
-    return b":%d\r\n" % min(map(read_number, parts))
+    """Return the least number, or the least of each position in arrays."""
+    if parts[0][0] != ord("*"):
+        return b":%d\r\n" % min(map(read_number, parts))
+    return write_items(
+        [merge_min(list(each)) for each in zip(*map(read_items, parts), strict=True)]
+    )
 
 
 def merge_max(parts: list[bytes]) -> bytes:
@@ -59,15 +64,6 @@ def chain_arrays(parts: list[bytes], rests: dict[int, list[bytes]]) -> list[byte
             count += max(int(head[1:]), 0)
             chunks += [items, *rests.get(number, ())]
     return [b"*%d\r\n" % count, *chunks]
-
-
-def merge_logical_and(parts: list[bytes]) -> bytes:
-    """Return the least number, or the least of each position in arrays."""
-    if parts[0][0] != ord("*"):
-        return merge_min(parts)
-    return write_items(
-        [merge_min(list(each)) for each in zip(*map(read_items, parts), strict=True)]
-    )
 
 
 def merge_union(parts: list[bytes]) -> bytes:
@@ -108,7 +104,7 @@ MERGES: Final[dict[str, Merge]] = {
     "agg_sum": merge_sum,
     "agg_min": merge_min,
     "agg_max": merge_max,
-    "agg_logical_and": merge_logical_and,
+    "agg_logical_and": merge_min,
     "all_succeeded": take_first,
     "one_succeeded": take_first,
 }

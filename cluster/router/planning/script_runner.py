@@ -31,8 +31,13 @@ BULK: Final = 36  # $
 MINUS: Final = 45
 DENIED: Final = b"-NOPERM "
 
-Call = tuple[Command, list[bytes], bool]
-"""A command of a script, and whether to execute it instead of only checking the user's rights."""
+# What a call asks for.
+EXECUTE: Final = 0
+CHECK_RIGHTS: Final = 1  # the command fails in any case, but a denial comes first, and is logged
+QUERY_RIGHTS: Final = 2  # for `redis.acl_check_cmd`
+
+Call = tuple[Command, list[bytes], int]
+"""A command of a script, and what to do with it."""
 
 
 class ScriptRunner(Runner):
@@ -156,7 +161,7 @@ class ScriptRunner(Runner):
         return run.stop or None
 
     def may_call(self, command: Command, argv: list[bytes]) -> bool:
-        return not self._worker.parent.switch((command, argv, False)).startswith(DENIED)
+        return not self._worker.parent.switch((command, argv, QUERY_RIGHTS)).startswith(DENIED)
 
     def call(self, argv: list[Any]) -> Value:
         run = self.run
@@ -168,21 +173,28 @@ class ScriptRunner(Runner):
             return make_error(run.stop)
         if command.flags & NOSCRIPT:
             return make_error(b"ERR This Redis command is not allowed from script")
-        if command.name == b"swapdb":
-            return make_error(refusals.NO_SWAPDB)
-        if is_setting(command):
-            return make_error(refusals.SETTING_IN_SCRIPT % command.name)
-        if run.read_only and command.flags & (WRITE | MAY_REPLICATE):
-            return make_error(b"ERR Write commands are not allowed from read-only scripts.")
-        wire: bytes = self._worker.parent.switch((command, argv, True))
+        problem = _find_problem(run, command)
+        action = CHECK_RIGHTS if problem else EXECUTE
+        wire: bytes = self._worker.parent.switch((command, argv, action))
         if wire[0] == INTEGER:
             return int(wire[1:-2])
         if wire[0] == BULK and wire[1] != MINUS:
             return wire[wire.find(b"\n") + 1 : -2]
         if wire.startswith(DENIED):
             return make_error(b"ERR ACL failure in script: " + wire[len(DENIED) : -2])
+        if problem:
+            return make_error(problem)
         reply = Status(wire[1:-2]) if wire[0] == STATUS else Encoded(wire)
         return make_value(reply, self.client.protocol)
+
+
+def _find_problem(run: ScriptRun, command: Command) -> bytes:
+    """Return why a script cannot call a command even if its user may, or b""."""
+    if run.read_only and command.flags & (WRITE | MAY_REPLICATE):
+        return b"ERR Write commands are not allowed from read-only scripts."
+    if command.name == b"swapdb":
+        return refusals.NO_SWAPDB
+    return refusals.SETTING_IN_SCRIPT % command.name if is_setting(command) else b""
 
 
 def make_digest(text: bytes) -> bytes:

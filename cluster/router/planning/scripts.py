@@ -10,20 +10,34 @@ from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine.transactions.coordinator import AttemptFailed
-from sentrio.cluster.machine.transactions.messages import CHECK, StepRefused
+from sentrio.cluster.machine.transactions.messages import ADMIT, CHECK, PERMIT, StepRefused
 from sentrio.cluster.machine.transactions.steps import (
     Execution,
     Plan,
     Round,
     ScriptState,
+    Step,
     StepContext,
     pause,
     reply_with,
 )
 from sentrio.cluster.router.encoded import read_items, read_number, read_text
 from sentrio.cluster.router.planning.broadcasts import Broadcasts
-from sentrio.cluster.router.planning.planner import FLUSHES, Planner, find_positions, lock_keys
-from sentrio.cluster.router.planning.script_runner import DENIED, Call, ScriptRunner, make_digest
+from sentrio.cluster.router.planning.planner import (
+    FLUSHES,
+    Planner,
+    find_accesses,
+    find_positions,
+    lock_keys,
+)
+from sentrio.cluster.router.planning.script_runner import (
+    CHECK_RIGHTS,
+    DENIED,
+    EXECUTE,
+    Call,
+    ScriptRunner,
+    make_digest,
+)
 from sentrio.cluster.router.planning.speculation import CallSite, Mispredicted, SiteKey, Speculation
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.node.engine.arguments import script_key_count
@@ -39,6 +53,7 @@ from sentrio.node.scripting.shard_view import ALL_KEYS_COMMANDS
 if TYPE_CHECKING:
     from sentrio.node.engine.session import Session
 
+DIGEST_BYTES: Final = 40
 MAX_RUNNING: Final = 64  # scripts at once, each with an interpreter
 MAX_IDLE_RUNNERS: Final = 16
 MAX_UNSENT_STEPS: Final = 256  # then a script waits for its replies, even if they are predictable
@@ -52,6 +67,8 @@ MAX_CACHED_SCRIPT_BYTES: Final = 32 * 1024 * 1024
 LOCAL_RUNS: Final = 8
 MAX_REMEMBERED: Final = 10_000  # scripts for which that is counted
 OUT_OF_MEMORY: Final = b"-OOM "
+# Errors with which a node refuses a script's first write.
+WRITE_REFUSALS: Final = (OUT_OF_MEMORY, b"-MISCONF ", b"-NOREPLICAS ")
 NOT_READ_ONLY: Final = b"ERR Can not execute a script with write flag using *_ro command."
 
 
@@ -138,16 +155,15 @@ class ScriptPlans:
             execution.used_keys += [argv[at] for at in positions]  # they choose the script's node
         is_function = command.name.startswith(b"fcall")
         try:
+            if not is_function and (len(argv[1]) == DIGEST_BYTES or b"sha" not in command.name):
+                script_key_count(argv)  # its error precedes those about the script
             source = execution.sources.get((command.name, argv[1]))
             if source is None:
                 source = yield from self._check(
                     execution, command, argv[: 3 + len(positions)], slot
                 )
                 execution.sources[command.name, argv[1]] = source
-            if is_function:
-                count = script_key_count(argv, b"ERR Bad number of keys provided")
-            else:
-                count = script_key_count(argv)
+            count = script_key_count(argv, b"ERR Bad number of keys provided")
         except ReplyError as error:
             return reply_with(encode_error(error.text))
         if not execution.is_shared:
@@ -251,9 +267,9 @@ class ScriptPlans:
         self, execution: Execution, runner: ScriptRunner, call: Call, slots: set[int]
     ) -> list[int]:
         """Prepare a call, add its slots to ``slots``, and return the positions of its keys."""
-        command, argv, is_executed = call
+        command, argv, action = call
         old = execution.context
-        if self.on_call is not None and is_executed:
+        if self.on_call is not None and action == EXECUTE:
             self.on_call(runner.client, old.db, argv)
         protocol = runner.client.protocol
         if old.protocol != protocol:
@@ -271,15 +287,19 @@ class ScriptPlans:
         self, execution: Execution, call: Call, positions: list[int], speculation: Speculation
     ) -> Generator[Round, None, bytes]:
         """Return a call's predicted reply, or else its real one. Raises Mispredicted."""
-        command, argv, is_executed = call
+        command, argv, action = call
         recorded = speculation.begin_call(
-            command.name, argv, is_executed, execution.context.protocol
+            command.name, argv, action == EXECUTE, execution.context.protocol
         )
         reply = recorded.site.predict()
         if not _may_run_ahead(call) or not (reply or speculation.has_predictions()):
             reply = yield from self._call(execution, call, positions)
             speculation.end_call(recorded, reply, None)
             return reply
+        if len(positions) != 1 and _is_first_write(execution, command):
+            # Its plan may find that there is nothing to write, and so meet no refusal.
+            for step in _make_admissions(execution, command, argv):
+                execution.defer(step)
         try:
             finish = yield from self.planner.plan(execution, command, argv)
             if reply and len(execution.deferred) < MAX_UNSENT_STEPS:
@@ -299,38 +319,38 @@ class ScriptPlans:
         self, execution: Execution, call: Call, positions: list[int]
     ) -> Generator[Round, None, bytes]:
         """Return the reply to a call. That may be a refusal after which the script can go on."""
-        command, argv, is_executed = call
-        # Otherwise a part of this command, or of an earlier one, may be what is refused.
+        command, argv, action = call
+        if action != EXECUTE:
+            context = b"lua" if action == CHECK_RIGHTS else b""
+            permit = execution.make(PERMIT, [context, *argv], execution.find_any_slot())
+            yield from execution.run([permit])
+            return permit.reply
+        if execution.deferred and _is_first_write(execution, command) and not execution.is_shared:
+            yield from execution.run_deferred()  # or a refusal could be one of theirs
         is_alone = len(positions) == 1 and not execution.deferred
         try:
-            reply = yield from self._execute(execution, command, argv, positions, is_executed)
+            reply = yield from self._execute(execution, command, argv, positions)
         except StepRefused as refusal:
             reply = refusal.wire
-            is_clean = is_alone and reply.startswith(OUT_OF_MEMORY)
+            if _is_first_write(execution, command):
+                is_clean = reply.startswith(WRITE_REFUSALS)
+            else:  # a part of this command, or of an earlier one, may be what is refused
+                is_clean = is_alone and reply.startswith(OUT_OF_MEMORY)
             if execution.is_shared or not (is_clean or reply.startswith(DENIED)):
                 raise
             return reply
-        if is_executed and command.flags & WRITE:
+        if command.flags & WRITE:
             execution.context = execution.context.allow_oom()
         return reply
 
     def _execute(
-        self,
-        execution: Execution,
-        command: Command,
-        argv: list[bytes],
-        positions: list[int],
-        is_executed: bool,
+        self, execution: Execution, command: Command, argv: list[bytes], positions: list[int]
     ) -> Generator[Round, None, bytes]:
         """Return the reply to a script's command, whose keys are at ``positions``."""
         foreseen = b""
-        if not is_executed or (len(positions) != 1 and not command.flags & PUBSUB):
-            # The script may go on after a denial, so no part of the command may have run then.
-            slot = key_slot(argv[positions[0]]) if positions else execution.find_any_slot()
-            check = execution.make(CHECK, argv, slot)
-            yield from execution.run([check])
-            foreseen = check.reply
-            if not is_executed or (command.name in FLUSHES and foreseen[0] == ERROR):
+        if len(positions) != 1 and not command.flags & PUBSUB:
+            foreseen = yield from _check_call(execution, command, argv, positions)
+            if command.name in FLUSHES and foreseen[0] == ERROR:
                 return foreseen
         first = len(execution.deferred)
         finish = yield from self.planner.plan(execution, command, argv)
@@ -342,12 +362,47 @@ class ScriptPlans:
         return finish()
 
 
+def _is_first_write(execution: Execution, command: Command) -> bool:
+    """Return whether a call is a write that the rules of memory and disk may still refuse."""
+    return command.flags & WRITE != 0 and not execution.context.allows_oom
+
+
+def _make_admissions(execution: Execution, command: Command, argv: list[bytes]) -> list[Step]:
+    """Return the steps that ask each shard which a script's first write may change."""
+    slots = [key_slot(argv[at]) for at, is_changed in find_accesses(command, argv) if is_changed]
+    shards = {execution.group(slot): slot for slot in slots or [execution.find_any_slot()]}
+    name = command.name.split(b"|")
+    return [execution.make(ADMIT, name, slot, False) for slot in shards.values()]
+
+
+def _check_call(
+    execution: Execution, command: Command, argv: list[bytes], positions: list[int]
+) -> Generator[Round, None, bytes]:
+    """Return the reply without data to a call that may take several steps. Raises StepRefused.
+
+    The script may go on after a refusal, so that must come before any of these steps.
+    """
+    slot = key_slot(argv[positions[0]]) if positions else execution.find_any_slot()
+    check = execution.make(CHECK, argv, slot)
+    if not _is_first_write(execution, command):
+        yield from execution.run([check])
+        return check.reply
+    try:
+        yield from execution.run([check, *_make_admissions(execution, command, argv)])
+    except StepRefused as refusal:
+        if refusal.wire.startswith(WRITE_REFUSALS):
+            yield from execution.run([check])  # a denial at another shard comes first
+        raise
+    execution.context = execution.context.allow_oom()
+    return check.reply
+
+
 def _may_run_ahead(call: Call | None) -> bool:
     """Return whether a call may rest on predictions, since only its keys or its message matter."""
     if call is None:
         return False
-    command, _, is_executed = call
-    return is_executed and (len(command.spec.keys) > 0 or command.name == b"publish")
+    command, _, action = call
+    return action == EXECUTE and (len(command.spec.keys) > 0 or command.name == b"publish")
 
 
 def _check_stop(execution: Execution, runner: ScriptRunner, run: ScriptRun) -> None:
@@ -396,7 +451,9 @@ def _verify(
             yield pause()
             _check_stop(execution, runner, run)
             call = runner.resume(b"")
-        if call is None or not recorded.matches(call[1], call[2], runner.client.protocol):
+        if call is None or not recorded.matches(
+            call[1], call[2] == EXECUTE, runner.client.protocol
+        ):
             speculation.blame(at)
             raise Mispredicted
         call = runner.resume(recorded.reply)

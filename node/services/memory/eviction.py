@@ -191,7 +191,8 @@ class Eviction(Component):
         elif result == NOTHING_EVICTABLE:
             # Redis 7.0 refuses to queue any command. That includes a sentinel's REPLICAOF.
             is_exec = session.transaction is not None and command.name == b"exec"
-            if (session.queued_flags if is_exec else command.flags) & DENYOOM:
+            flags = self._engine.table.find_flags(command, argv)
+            if (session.queued_flags if is_exec else flags) & DENYOOM:
                 return Error(OOM)
         return None
 

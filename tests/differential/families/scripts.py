@@ -147,7 +147,7 @@ redis.register_function{
 """
 REGISTRATIONS: Final = (
     b"('three', function() return type(redis.breakpoint) end)",
-    b"('three', function() return redis.acl_check_cmd('get') end)",
+    b"('three', function() return redis.acl_check_cmd('get', 'a') end)",
     b"{function_name='three', callback=function() end, flags={'no-writes', nil, 'x'}}",
     b"{function_name='three', callback=function() end, flags={x='y'}}",
     b"{function_name='three', callback=function() end, flags={'x'}}",

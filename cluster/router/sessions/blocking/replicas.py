@@ -8,7 +8,7 @@ import trio
 
 from sentrio.cluster.router.client import Client
 from sentrio.cluster.router.encoded import read_items, read_number
-from sentrio.cluster.router.planning.merging import merge_logical_and
+from sentrio.cluster.router.planning.merging import merge_min
 from sentrio.cluster.router.sessions.blocking.arguments import GRACE_MS
 from sentrio.cluster.router.sessions.blocking.private_pools import PrivatePools
 from sentrio.cluster.router.upstream.errors import SKIPPED
@@ -134,7 +134,7 @@ class ReplicaPoll:
             if errors:
                 self._finish(errors[0])
                 return
-            least = merge_logical_and(replies)
+            least = merge_min(replies)
             found = map(read_number, [least] if len(argv) == 3 else read_items(least))
             # A later round also waits for later writes, so it may count fewer replicas.
             counts = [max(pair) for pair in zip(counts, found, strict=True)]
