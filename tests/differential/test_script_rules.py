@@ -156,6 +156,16 @@ def test_a_denial_comes_first(ours: ServerProcess, real: ServerProcess, directiv
     assert run(ours) == run(real)
 
 
+@pytest.mark.parametrize("name", ["EVAL", "EVAL_RO"])
+def test_a_denial_is_logged_as_a_scripts(ours: ServerProcess, name: str) -> None:
+    ours.call(*USER.split())
+    with connect(ours) as client:
+        assert client("ACL", "LOG", "RESET") == client("AUTH", "user", "secret") == OK
+        client(name, write_call("INCR a"), *KEYS)
+    (entry,) = ours.call("ACL", "LOG")
+    assert entry[entry.index("context") + 1] == "lua"
+
+
 def test_asking_for_rights_is_no_denial(ours: ServerProcess, real: ServerProcess) -> None:
     lines = ("INCR a", "GET a", "GET c", "DEBUG SLEEP 0", "EVAL invalid 0", "GET", "CONFIG")
 

@@ -33,7 +33,9 @@ COMMIT: Final = b"COMMIT"  # at that shard, its slots are that one and one of ea
 
 # Steps that have no reply.
 TIME: Final = b"AT"  # the transaction's time in Unix milliseconds. Without it, the node's is used
-CONTEXT: Final = b"AS"  # database and protocol of the next steps; user and password, if checked
+# The database and protocol of the next steps. If they are checked, the user, the password and the
+# context for ACL LOG follow.
+CONTEXT: Final = b"AS"
 # The same for steps that may run although memory is full, such as those of RENAME, or of a script
 # that has already written.
 OOM_CONTEXT: Final = b"AS_OOM"

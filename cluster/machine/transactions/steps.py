@@ -47,27 +47,42 @@ CLAIM: Final = 6
 class StepContext:
     """The database and protocol of steps, and the login that they are checked against.
 
-    With ``allows_oom``, they may run although memory is full.
+    With ``allows_oom``, they may run although memory is full. ``origin`` is what ACL LOG shows as
+    the context of their denials.
     """
 
-    __slots__ = ("db", "protocol", "user", "password", "allows_oom", "words", "unchecked_words")
+    __slots__ = (
+        *("db", "protocol", "user", "password", "allows_oom", "origin"),
+        *("words", "unchecked_words"),
+    )
 
     def __init__(
-        self, db: int, protocol: int, user: bytes, password: bytes, allows_oom: bool = False
+        self,
+        db: int,
+        protocol: int,
+        user: bytes,
+        password: bytes,
+        allows_oom: bool = False,
+        origin: bytes = b"toplevel",
     ) -> None:
         self.allows_oom = allows_oom
+        self.origin = origin
         self.db = db
         self.protocol = protocol
         self.user = user
         self.password = password
         self.unchecked_words = [b"%d" % db, b"%d" % protocol]
-        self.words = [*self.unchecked_words, user, password]
+        self.words = [*self.unchecked_words, user, password, origin]
+
+    def replace(self, db: int, protocol: int, origin: bytes) -> StepContext:
+        """Return a context with the same login and ``allows_oom``."""
+        return StepContext(db, protocol, self.user, self.password, self.allows_oom, origin)
 
     def allow_oom(self) -> StepContext:
         """Return the same context with ``allows_oom``."""
         if self.allows_oom:
             return self
-        return StepContext(self.db, self.protocol, self.user, self.password, True)
+        return StepContext(self.db, self.protocol, self.user, self.password, True, self.origin)
 
 
 class Step:

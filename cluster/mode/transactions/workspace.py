@@ -89,6 +89,7 @@ class Workspace:
         self._link: Session | None = None
         self._has_child = False  # a step of the request has got one
         self._is_checked = False  # the steps are checked against the rights of the session's user
+        self._origin = b""  # the context of their denials in ACL LOG
         self._allows_oom = False  # they may run although memory is full
         self._reply_limit = 0  # of each step
         self._reply_room = 0  # bytes that the replies of the request may still take
@@ -207,6 +208,7 @@ class Workspace:
         self._is_checked = len(words) > 2
         if self._is_checked:
             session.user = self._log_in(words[2], words[3])
+            self._origin = words[4]
         session.set_gate(GATE_RESTRICTED, self._is_checked and not session.user.unlimited)
 
     def _find_database(self, word: bytes) -> Database:
@@ -253,7 +255,7 @@ class Workspace:
                 refusal = guard(session, command, argv)
                 if type(refusal) is Error:
                     raise _refuse(refusal.text)
-        if session.gate and (denial := self._find_denial(command, argv, b"toplevel")):
+        if session.gate and (denial := self._find_denial(command, argv, self._origin)):
             raise _refuse(denial)
         if is_executed and command.flags & commands.WRITE:
             self._admit_write(part, command, argv)

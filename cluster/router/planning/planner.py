@@ -11,7 +11,6 @@ from sentrio.cluster.machine.transactions.steps import (
     Execution,
     Finish,
     Plan,
-    StepContext,
     reply_with,
 )
 from sentrio.cluster.router.planning import gathering, keys
@@ -199,9 +198,7 @@ class Planner:
         index = parse_integer(argv[1])
         if index is not None and 0 <= index < len(self._dispatcher.engine.keyspace.databases):
             old = execution.context
-            execution.context = StepContext(
-                index, old.protocol, old.user, old.password, old.allows_oom
-            )
+            execution.context = old.replace(index, old.protocol, old.origin)
         return finish
 
 

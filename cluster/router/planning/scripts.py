@@ -17,7 +17,6 @@ from sentrio.cluster.machine.transactions.steps import (
     Round,
     ScriptState,
     Step,
-    StepContext,
     pause,
     reply_with,
 )
@@ -66,6 +65,7 @@ MAX_CACHED_SCRIPT_BYTES: Final = 32 * 1024 * 1024
 # gets it again. A wrong choice costs time, but changes no result.
 LOCAL_RUNS: Final = 8
 MAX_REMEMBERED: Final = 10_000  # scripts for which that is counted
+LUA: Final = b"lua"  # the context of a script's denials in ACL LOG
 OUT_OF_MEMORY: Final = b"-OOM "
 # Errors with which a node refuses a script's first write.
 WRITE_REFUSALS: Final = (OUT_OF_MEMORY, b"-MISCONF ", b"-NOREPLICAS ")
@@ -272,10 +272,8 @@ class ScriptPlans:
         if self.on_call is not None and action == EXECUTE:
             self.on_call(runner.client, old.db, argv)
         protocol = runner.client.protocol
-        if old.protocol != protocol:
-            execution.context = StepContext(
-                old.db, protocol, old.user, old.password, old.allows_oom
-            )
+        if old.protocol != protocol or old.origin != LUA:
+            execution.context = old.replace(old.db, protocol, LUA)
         positions = find_positions(command, argv)
         for at in positions:
             slots.add(key_slot(argv[at]))
@@ -321,7 +319,7 @@ class ScriptPlans:
         """Return the reply to a call. That may be a refusal after which the script can go on."""
         command, argv, action = call
         if action != EXECUTE:
-            context = b"lua" if action == CHECK_RIGHTS else b""
+            context = LUA if action == CHECK_RIGHTS else b""
             permit = execution.make(PERMIT, [context, *argv], execution.find_any_slot())
             yield from execution.run([permit])
             return permit.reply
@@ -387,12 +385,15 @@ def _check_call(
     if not _is_first_write(execution, command):
         yield from execution.run([check])
         return check.reply
+    wire = b""
     try:
         yield from execution.run([check, *_make_admissions(execution, command, argv)])
     except StepRefused as refusal:
-        if refusal.wire.startswith(WRITE_REFUSALS):
-            yield from execution.run([check])  # a denial at another shard comes first
-        raise
+        wire = refusal.wire
+    if wire.startswith(WRITE_REFUSALS):
+        yield from execution.run([check])  # a denial at another shard comes first
+    if wire:
+        raise StepRefused(wire)
     execution.context = execution.context.allow_oom()
     return check.reply
 
