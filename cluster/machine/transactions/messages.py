@@ -33,7 +33,9 @@ COMMIT: Final = b"COMMIT"  # at that shard, its slots are that one and one of ea
 
 # Steps that have no reply.
 TIME: Final = b"AT"  # the transaction's time in Unix milliseconds. Without it, the node's is used
-CONTEXT: Final = b"AS"  # database and protocol of the next steps; user and password, if checked
+# The database and protocol of the next steps. If they are checked, the user, the password and the
+# context for ACL LOG follow.
+CONTEXT: Final = b"AS"
 # The same for steps that may run although memory is full, such as those of RENAME, or of a script
 # that has already written.
 OOM_CONTEXT: Final = b"AS_OOM"
@@ -42,8 +44,13 @@ GIVE: Final = b"GIVE"  # another shard's key for the next command, and its value
 USE: Final = b"USE"  # keys of this shard that the next command uses without naming them
 # Steps with a reply.
 # Checks a command's rights, and replies as the command does without data. For a script, it replies
-# with the source and the memory limit of Lua.
+# with the source and the memory limit of Lua, unless the script's flags get it refused.
 CHECK: Final = b"CHECK"
+# The context for ACL LOG, or an empty word for no entry, and a command. The reply is OK, or the
+# denial of the command, which does not count as a refusal of the step.
+PERMIT: Final = b"PERMIT"
+# The original name of a write. It is refused if the rules of memory or disk would refuse the write.
+ADMIT: Final = b"ADMIT"
 READ: Final = b"READ"  # a command that changes nothing
 WRITE: Final = b"WRITE"  # a command for one slot, executed now and undone if need be
 TRIAL: Final = b"TRIAL"  # the same, but undone at once. It tells whether the command would fail
