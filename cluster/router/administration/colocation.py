@@ -90,6 +90,28 @@ class _Report:
         return float(self.info["used_cpu_user"]) + float(self.info["used_cpu_sys"])
 
 
+class _Schedule:
+    """Spaces out attempts that move nothing. ``earlier`` is the previous window's survey, if any."""
+
+    def __init__(self) -> None:
+        self.earlier: dict[UpstreamNode, _Report] = {}
+        self._pause = self._elapsed = 0  # in windows, from the end of the last attempt
+
+    def is_due(self, has_groups: bool) -> bool:
+        """Count a window, and return whether the masters should be surveyed in it."""
+        self._elapsed += 1
+        if has_groups and self._elapsed > self._pause:
+            return True
+        self.earlier = {}
+        return False
+
+    def end_attempt(self, has_moved: bool) -> None:
+        """Begin the pause before the next attempt."""
+        self._pause = 0 if has_moved else min(2 * self._pause + 1, MAX_PAUSE_WINDOWS)
+        self._elapsed = 0
+        self.earlier = {}
+
+
 class Colocation:
     """Watches the router's samples while there are any. ``moved_slots`` counts its moves."""
 
@@ -119,8 +141,8 @@ class Colocation:
             self._start(self._watch)
 
     async def _watch(self) -> None:
-        earlier: dict[UpstreamNode, _Report] = {}
-        pause = skipped = 0  # in windows
+        """End one window after the other, until one has no samples."""
+        schedule = _Schedule()
         try:
             while True:
                 await trio.sleep(WINDOW_SECONDS)
@@ -128,23 +150,22 @@ class Colocation:
                 groups = self._find_split_groups()
                 if is_idle:
                     return
-                skipped += 1
-                if not groups or skipped <= pause:
-                    earlier = {}
-                    continue
-                try:
-                    reports = await self._survey()
-                    if not earlier:
-                        earlier = reports
-                        continue
-                    has_moved = await self._move_any(groups, earlier, reports)
-                except (Unreachable, ErrorReply) as error:
-                    self._note_failure(error)
-                    has_moved = False
-                pause = 0 if has_moved else min(2 * pause + 1, MAX_PAUSE_WINDOWS)
-                earlier, skipped = {}, 0
+                if schedule.is_due(bool(groups)):
+                    await self._attempt(groups, schedule)
         finally:
             self._is_running = False
+
+    async def _attempt(self, groups: list[SlotGroup], schedule: _Schedule) -> None:
+        """Survey the masters. If the previous window has done so too, try to move a group."""
+        try:
+            reports = await self._survey()
+            if schedule.earlier:
+                schedule.end_attempt(await self._move_any(groups, schedule.earlier, reports))
+            else:
+                schedule.earlier = reports
+        except (Unreachable, ErrorReply) as error:
+            self._note_failure(error)
+            schedule.end_attempt(False)
 
     def _find_split_groups(self) -> list[SlotGroup]:
         """End a window, and return the groups that are on several shards."""
