@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
-import trio
-
 from sentrio.cluster.machine.shard_slots import (
     Membership,
     OwnershipAnswer,
@@ -17,8 +15,9 @@ from sentrio.cluster.machine.shard_slots import (
 from sentrio.cluster.machine.slot_table import apply_entry, format_slots, parse_slots
 from sentrio.cluster.mode.migration.component import encode_message
 from sentrio.cluster.mode.migration.dialer import MigrationDialer, Rejected
+from sentrio.cluster.mode.tasks import TaskComponent
 from sentrio.node.client.errors import ErrorReply
-from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.engine.component import MAX_IDLE_SECONDS
 from sentrio.node.engine.reply_marks import ACCESS_READ, ACCESS_WRITE
 from sentrio.node.protocol.resp import Reply, ReplyError
 from sentrio.node.replication.sync.availability import SyncState
@@ -39,7 +38,7 @@ NOT_RECORDED: Final = (
 )
 
 
-class ShardLog(Component, ShardDriver):
+class ShardLog(TaskComponent, ShardDriver):
     """The driver of :class:`ShardSlots`, and its table as a :class:`LoggedState`."""
 
     def __init__(self, server: Server, cluster: ClusterMode, node: NodeComponents) -> None:
@@ -50,7 +49,6 @@ class ShardLog(Component, ShardDriver):
         self._cluster = cluster
         self._sync = sync = node.replication.sync
         self._dialer = MigrationDialer(server, cluster)
-        self._nursery: trio.Nursery | None = None
         self.engine.keyspace.logged_states[SLOT_TABLE] = self
         sync.on_take_over.append(self._begin)
         sync.on_event.append(self._check_role)
@@ -59,14 +57,6 @@ class ShardLog(Component, ShardDriver):
     @property
     def _shard(self) -> ShardSlots:
         return self._cluster.machine.shard
-
-    async def run(self) -> None:
-        try:
-            async with trio.open_nursery() as nursery:
-                self._nursery = nursery
-                await trio.sleep_forever()
-        finally:
-            self._nursery = None
 
     def idle_time(self) -> float:
         return 0.0 if self._is_import_postponed else MAX_IDLE_SECONDS
@@ -206,8 +196,7 @@ class ShardLog(Component, ShardDriver):
         self.engine.propagation.log_entry(SLOT_TABLE, entry)
 
     def confirm(self, then: Callable[[], None], *, is_durable: bool = False) -> None:
-        if self._nursery is not None:
-            self._nursery.start_soon(self._confirm, self._sync.in_sync, then, is_durable)
+        self.spawn(self._confirm, self._sync.in_sync, then, is_durable)
 
     async def _confirm(self, in_sync: object, then: Callable[[], None], is_durable: bool) -> None:
         sync = self._sync
@@ -229,8 +218,7 @@ class ShardLog(Component, ShardDriver):
     def query(
         self, node: ClusterNode, names: list[str], then: Callable[[OwnershipAnswer | None], None]
     ) -> None:
-        if self._nursery is not None:
-            self._nursery.start_soon(self._query, node, names, then)
+        self.spawn(self._query, node, names, then)
 
     async def _query(
         self, node: ClusterNode, names: list[str], then: Callable[[OwnershipAnswer | None], None]

@@ -8,7 +8,7 @@ commands like those of a master, and the first error fails the move.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -21,7 +21,7 @@ from sentrio.cluster.mode.migration.import_requests import ImportRequests
 from sentrio.cluster.mode.migration.slot_log import SlotLog
 from sentrio.cluster.mode.migration.slot_pause import SlotPause
 from sentrio.cluster.mode.migration.slot_snapshot import SlotSnapshot
-from sentrio.node.engine.component import Component
+from sentrio.cluster.mode.tasks import TaskComponent
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import (
     CLASS_REPLICA,
@@ -75,7 +75,7 @@ class Export:
         self.held_size = 0
 
 
-class SlotMigration(Component, MigrationDriver):
+class SlotMigration(TaskComponent, MigrationDriver):
     """Drives the slot moves of the state machine: connections, snapshots and pauses."""
 
     def __init__(
@@ -93,8 +93,7 @@ class SlotMigration(Component, MigrationDriver):
         self._pause = SlotPause(self.engine, cluster.redirector)
         self._grants = GrantGuard(self.engine, cluster.redirector)
         self._dialer = MigrationDialer(server, cluster)
-        self.requests = ImportRequests(self.engine, self._dialer)
-        self._nursery: trio.Nursery | None = None
+        self.requests = ImportRequests(self, self._dialer)
         self._exports: dict[SlotMove, Export] = {}
         self._waiting: list[SlotMove] = []  # exports that need a child
         self._senders: dict[int, SlotMove] = {}  # moves by the session ID of the other side
@@ -107,22 +106,6 @@ class SlotMigration(Component, MigrationDriver):
     @property
     def _moves(self) -> SlotMoves:
         return self._cluster.machine.slot_moves
-
-    async def run(self) -> None:
-        try:
-            async with trio.open_nursery() as nursery:
-                self._nursery = self.requests.nursery = nursery
-                await trio.sleep_forever()
-        finally:
-            self._nursery = None
-
-    def _spawn(self, work: Callable[..., Awaitable[None]], *arguments: object) -> None:
-        """Start a task, unless the server is stopping.
-
-        A stopping server closes all connections, which ends the moves anyway.
-        """
-        if self._nursery is not None:
-            self._nursery.start_soon(work, *arguments)
 
     def tick(self, now_ns: int) -> None:
         if self._server.loading and not self._was_loading:
@@ -162,7 +145,7 @@ class SlotMigration(Component, MigrationDriver):
         self._update_priority()
 
     def connect(self, move: SlotMove, target: ClusterNode) -> None:
-        self._spawn(self._connect, move, target)
+        self.spawn(self._connect, move, target)
 
     async def _connect(self, move: SlotMove, target: ClusterNode) -> None:
         """Ask the target to import the slots. Then let the hub serve the connection."""
@@ -241,7 +224,7 @@ class SlotMigration(Component, MigrationDriver):
     # The source: the keys, and their changes.
 
     def begin_snapshot(self, move: SlotMove) -> None:
-        self._spawn(self._start_soon, self._exports[move])
+        self.spawn(self._start_soon, self._exports[move])
 
     async def _start_soon(self, export: Export) -> None:
         """Count the keys, and fork. Both take a while, so clients are served in between."""
@@ -278,7 +261,7 @@ class SlotMigration(Component, MigrationDriver):
         stream.replicas.append(export.replica)
         export.replica.session.on_drained = stream.notify_drained
         self._moves.snapshot_begun(move)
-        self._spawn(self._relay, export)
+        self.spawn(self._relay, export)
 
     async def _relay(self, export: Export) -> None:
         """Send what the child writes, then let the changes follow."""
@@ -425,7 +408,7 @@ class SlotMigration(Component, MigrationDriver):
         return not left
 
     def prepare(self, move: SlotMove) -> None:
-        self._spawn(self._prepare, move)
+        self.spawn(self._prepare, move)
 
     async def _prepare(self, move: SlotMove) -> None:
         try:
@@ -458,7 +441,7 @@ class SlotMigration(Component, MigrationDriver):
         self.engine.command_log.append([(0, argv)])
 
     def discard(self, move: SlotMove) -> None:
-        self._spawn(self._discard, move)
+        self.spawn(self._discard, move)
 
     async def _discard(self, move: SlotMove) -> None:
         hidden_slots = self._cluster.hidden_slots

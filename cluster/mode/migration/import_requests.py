@@ -12,8 +12,8 @@ import trio
 
 from sentrio.cluster.machine.state import ClusterNode
 from sentrio.cluster.mode.migration.dialer import MigrationDialer, Rejected
+from sentrio.cluster.mode.tasks import TaskComponent
 from sentrio.node.engine.blocking import Wait
-from sentrio.node.engine.engine import Engine
 from sentrio.node.protocol.resp import Error, Reply, encode_request
 from sentrio.node.protocol.slots import find_ranges
 
@@ -38,11 +38,11 @@ class ImportRequest:
 
 
 class ImportRequests:
-    """The pending import requests. ``nursery`` runs their tasks."""
+    """The pending import requests. ``owner`` runs their tasks."""
 
-    def __init__(self, engine: Engine, dialer: MigrationDialer) -> None:
-        self.nursery: trio.Nursery | None = None
-        self._engine = engine
+    def __init__(self, owner: TaskComponent, dialer: MigrationDialer) -> None:
+        self._owner = owner
+        self._engine = owner.engine
         self._dialer = dialer
         self._pending: list[ImportRequest] = []
 
@@ -58,8 +58,7 @@ class ImportRequests:
         """Ask for slots. ``wait`` ends with the name of the move, or with an error."""
         request = ImportRequest(source, slots, wait)
         self._pending.append(request)
-        assert self.nursery is not None
-        self.nursery.start_soon(self._send, request)
+        self._owner.spawn(self._send, request)
 
     def answer(self, source: str, slots: int, reply: Reply) -> None:
         """Note that the source has connected to this node. ``reply`` is for the client."""

@@ -17,10 +17,11 @@ from sentrio.cluster.machine.open_slots import Obstacle, Step, choose_step, find
 from sentrio.cluster.machine.transactions.locks import WHOLE_SHARD, Locks
 from sentrio.cluster.mode.migration.dialer import MigrationDialer, Rejected
 from sentrio.cluster.mode.migration.other_databases import make_migrate
+from sentrio.cluster.mode.tasks import TaskComponent
 from sentrio.node.client.codec import Word, encode_requests
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.topology import NotClusterNodes, parse_view
-from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.engine.component import MAX_IDLE_SECONDS
 from sentrio.node.protocol.resp import Error, Reply
 from sentrio.node.replication.sync.confirmation import await_commit
 from sentrio.node.server.waiting import wait_for_script
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
 RETRY_SECONDS: Final = 0.5
 
 
-class OpenSlots(Component):
+class OpenSlots(TaskComponent):
     """The migrating slots that transactions have asked for, and the tasks that finish them."""
 
     def __init__(self, server: Server, cluster: ClusterMode, migration: Migration) -> None:
@@ -44,7 +45,6 @@ class OpenSlots(Component):
         self._cluster = cluster
         self._migration = migration
         self._dialer = MigrationDialer(server, cluster)
-        self._nursery: trio.Nursery | None = None
         self._wanted_at_ns: dict[int, int] = {}  # when a transaction first asked for each slot
         self._busy_shards: set[str] = set()  # the targets that have a task, one each
         self._warnings: dict[int, str] = {}  # the last one about each wanted slot
@@ -65,7 +65,7 @@ class OpenSlots(Component):
             self._server.end_idling()
 
     def tick(self, now_ns: int) -> None:
-        if not self._wanted_at_ns or self._nursery is None:
+        if not self._wanted_at_ns:
             return
         migrating = self._cluster.state.migrating
         timeout_ns = self.engine.config.integer("cluster-open-slot-timeout") * 1_000_000
@@ -77,18 +77,11 @@ class OpenSlots(Component):
             elif now_ns - wanted_at_ns >= timeout_ns:
                 due.setdefault(migrating[slot].shard, []).append(slot)
         for shard in sorted(due.keys() - self._busy_shards):
-            self._busy_shards.add(shard)
-            self._nursery.start_soon(self._finish_all, shard, due[shard])
+            if self.spawn(self._finish_all, shard, due[shard]):
+                self._busy_shards.add(shard)
 
     def idle_time(self) -> float:
         return 0.0 if self._wanted_at_ns else MAX_IDLE_SECONDS
-
-    async def run(self) -> None:
-        try:
-            async with trio.open_nursery() as self._nursery:
-                await trio.sleep_forever()
-        finally:
-            self._nursery = None
 
     async def _finish_all(self, shard: str, slots: list[int]) -> None:
         for slot in slots:

@@ -20,9 +20,10 @@ from sentrio.cluster.mode.modules.messages import (
     parse_request,
 )
 from sentrio.cluster.mode.modules.retries import Retries, Unavailable
+from sentrio.cluster.mode.tasks import TaskComponent
 from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.command import WRITE
-from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.engine.component import MAX_IDLE_SECONDS
 from sentrio.node.engine.session import Session
 from sentrio.node.module_api.component import Modules
 from sentrio.node.module_api.execution import Execution
@@ -43,7 +44,7 @@ IS_REPLICA: Final = b"TRYAGAIN The node is no master"
 MALFORMED: Final = b"ERR The request for a module is malformed"
 
 
-class ClusterShards(Component):
+class ClusterShards(TaskComponent):
     """Implements :class:`sentrio.node.module_api.shards.Shards`, and answers other nodes."""
 
     def __init__(self, server: Server, cluster: ClusterMode, modules: Modules) -> None:
@@ -57,7 +58,6 @@ class ClusterShards(Component):
         # The `_describe` of each other master when its metadata were last compared with ours.
         self._compared: dict[ClusterNode, object] = {}
         self._comparing: set[ClusterNode] = set()
-        self._nursery: trio.Nursery | None = None
         modules.coroutines.shards = self
 
     # As the coordinator.
@@ -125,24 +125,22 @@ class ClusterShards(Component):
 
     async def run(self) -> None:
         try:
-            async with trio.open_nursery() as self._nursery:
-                await trio.sleep_forever()
+            await super().run()
         finally:
-            self._nursery = None
             self._links.close()
 
     def tick(self, now_ns: int) -> None:
         self._links.tick(now_ns)
         myself = self._state.myself
-        if self._nursery is None or not (self._metadata.revision.version and myself.slot_count):
+        if not (self._metadata.revision.version and myself.slot_count):
             self._compared.clear()
             return
         others = [node for node in self._state.masters() if node is not myself]
         self._compared = {node: self._compared.get(node) for node in others}
         for node in others:
             if node not in self._comparing and self._compared[node] != self._describe(node):
-                self._comparing.add(node)
-                self._nursery.start_soon(self._compare, node)
+                if self.spawn(self._compare, node):
+                    self._comparing.add(node)
 
     def idle_time(self) -> float:
         return MAX_IDLE_SECONDS

@@ -22,12 +22,13 @@ from sentrio.cluster.machine.transactions.participant import (
     TransactionPart,
 )
 from sentrio.cluster.mode.migration.dialer import MigrationDialer, Rejected
+from sentrio.cluster.mode.tasks import TaskComponent
 from sentrio.cluster.mode.transactions.expirations import Expirations
 from sentrio.cluster.mode.transactions.guard import LockGuard
 from sentrio.cluster.mode.transactions.workspace import LOG_NAME, Workspace
 from sentrio.node.composition import DATA_GROUPS, NodeComponents
 from sentrio.node.engine.command import DENYOOM
-from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.engine.component import MAX_IDLE_SECONDS
 from sentrio.node.engine.guards import STAGE_ROUTE
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.keyspace.keyspace import STAGED_PREFIX
@@ -50,7 +51,7 @@ MAX_QUESTIONS: Final = 1_000  # in one request to another node
 QUESTION_TIMEOUT_SECONDS: Final = 1.0  # then the slot may have another owner
 
 
-class ShardTransactions(Component):
+class ShardTransactions(TaskComponent):
     """The ``participant`` of this node, and its state as a :class:`LoggedState`."""
 
     def __init__(self, server: Server, cluster: ClusterMode, node: NodeComponents) -> None:
@@ -69,7 +70,6 @@ class ShardTransactions(Component):
         self._ticked_at = 0  # when the last tick came, or the guarding began, in milliseconds
         self._stalled_at = 0  # when the last tick came that was late
         self._dialer = MigrationDialer(server, cluster)
-        self._nursery: trio.Nursery | None = None
         self._asked: set[ClusterNode] = set()  # nodes whose answers are outstanding
         self._last_warning = ""
         engine.keyspace.logged_states[LOG_NAME] = self
@@ -200,13 +200,6 @@ class ShardTransactions(Component):
     def idle_time(self) -> float:
         return 0.0 if self._is_guarding else MAX_IDLE_SECONDS
 
-    async def run(self) -> None:
-        try:
-            async with trio.open_nursery() as self._nursery:
-                await trio.sleep_forever()
-        finally:
-            self._nursery = None
-
     # The participant's driver.
 
     def may_lock(self, locks: Locks) -> bool:
@@ -275,9 +268,8 @@ class ShardTransactions(Component):
             if owner is not None and owner not in self._asked:
                 by_owner.setdefault(owner, []).append((slot, txid))
         for owner, asked in by_owner.items():
-            if self._nursery is not None:
+            if self.spawn(self._ask, owner, asked[:MAX_QUESTIONS]):
                 self._asked.add(owner)
-                self._nursery.start_soon(self._ask, owner, asked[:MAX_QUESTIONS])
 
     async def _ask(self, node: ClusterNode, questions: list[tuple[int, bytes]]) -> None:
         words = [word for slot, txid in questions for word in (b"%d" % slot, txid)]
