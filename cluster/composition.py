@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from sentrio.cluster.mode.commands.changes import ClusterCommands
 from sentrio.cluster.mode.commands.completions import CompletionCommands
+from sentrio.cluster.mode.commands.coverage import CoverageCommand
 from sentrio.cluster.mode.commands.debugging import BusDebugging
 from sentrio.cluster.mode.commands.modules import ModuleCommands
 from sentrio.cluster.mode.commands.queries import ClusterQueries
@@ -51,6 +52,7 @@ def install_cluster(server: Server, node: NodeComponents) -> list[Component]:
         SlotMoveCommands(engine, None, None),
         SlotImportCommands(engine, None, None),
         CompletionCommands(engine, None),
+        CoverageCommand(engine, None),
         SettingsCommand(engine, None),
         RouterRegistry(engine, None),
         TransactionCommands(engine, None),

@@ -106,6 +106,7 @@ class SlotMove:
         self.probed_at = 0  # when the source pinged the target after the grant; 0: not yet
         self.paused_at = 0  # when the source began to postpone writes; 0: it has not
         self.final_state = FAILED  # what follows CLEANING: FAILED or CANCELLED
+        self.subscribers = 0  # of an import: the subscriptions that routers had at the source
         # With synchronous replication:
         self.peer_shard = ""  # the other side's shard; "": it takes no part
         self.is_requested = False  # the target has sent REQUEST-FAILOVER

@@ -127,7 +127,7 @@ class ClusterMode(Component, ClusterDriver):
             index_keys(db, SlotIndex(self.hidden_slots, ForeignSlots(state).select))
         self.redirector = Redirector(self.engine, state)
         self.bus = Bus(server.tls.to_nodes, server.tls.admit_node, self._log, self.now, self.settle)
-        self.migration = SlotMigration(server, self, node.child, node.migration)
+        self.migration = SlotMigration(server, self, node)
         self.shard_log = ShardLog(server, self, node)
         random = self.engine.keyspace.random
         self.machine = Machine(state, settings, self, self.migration, random, self.shard_log)
@@ -515,16 +515,25 @@ class ClusterMode(Component, ClusterDriver):
         """Tell clients that slots have moved to another shard.
 
         Clients are unsubscribed from the slots' shard channels, and their caches are invalidated.
+        Their watches fail, because a slot may be back by the time of EXEC.
         """
         moved = self.state.moved
         self.state.moved = 0
         for notify in self.on_slots_moved:
             notify(moved)
         shard = self.state.shard_of(self.machine.myself)
-        for channel in list(self._pubsub.shard_channels):
-            slot = key_slot(channel)
-            if moved & 1 << slot and self.state.owners[slot] not in shard:
-                self._pubsub.end_shard_channel(channel)
+
+        def has_left(name: bytes) -> bool:
+            slot = key_slot(name)
+            return moved >> slot & 1 != 0 and self.state.owners[slot] not in shard
+
+        for channel in list(filter(has_left, self._pubsub.shard_channels)):
+            self._pubsub.end_shard_channel(channel)
+        for db in self.engine.keyspace.databases:
+            for watcher in [
+                each for key in filter(has_left, db.watches) for each in db.watches[key]
+            ]:
+                watcher.fail()
         self._invalidations.note_lost_slots()
         self.redirector.redirect_waiting()
 

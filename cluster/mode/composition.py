@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from sentrio.cluster.mode.commands.changes import ClusterCommands
 from sentrio.cluster.mode.commands.completions import CompletionCommands
+from sentrio.cluster.mode.commands.coverage import CoverageCommand
 from sentrio.cluster.mode.commands.debugging import BusDebugging
 from sentrio.cluster.mode.commands.modules import ModuleCommands
 from sentrio.cluster.mode.commands.queries import ENDPOINTS, ClusterQueries
@@ -81,6 +82,7 @@ def install_mode(server: Server, node: NodeComponents) -> list[Component]:
         SlotMoveCommands(engine, cluster, migration),
         SlotImportCommands(engine, cluster, migration),
         CompletionCommands(engine, completions),
+        CoverageCommand(engine, cluster),
         SharedSettings(server, cluster, node),
         SettingsCommand(engine, cluster),
         RouterRegistry(engine, cluster),

@@ -65,6 +65,7 @@ class Redirector:
         "on_split",
         "exports",
         "has_locks",
+        "is_granted",
         "_engine",
         "_keyspace",
         "_kinds",
@@ -83,6 +84,8 @@ class Redirector:
         self.on_split: list[Callable[[int], None]] = []
         self.exports: list[int] = []  # the slots, as bits, of each atomic migration to another node
         self.has_locks: Callable[[], bool] = bool  # whether any transaction holds a lock here
+        # Whether the target of an atomic migration may have taken a slot by now.
+        self.is_granted: Callable[[int], bool] = lambda _: False
         self._engine = engine
         self._keyspace: Keyspace = engine.keyspace
         self._kinds: dict[Command, int] = {}  # cache of find_kind()
@@ -228,7 +231,7 @@ class Redirector:
         if transaction is None or transaction.has_failed:
             return None
         transaction.is_asking = asking
-        if session.watched.watches and serves_router(session) and not self._sees_watched(session):
+        if session.watched.watches and not self._sees_watched(session):
             session.watched.fail()
         if session.is_proxy:
             for queued in transaction.queue:
@@ -246,14 +249,20 @@ class Redirector:
         """Return whether a change of any watched key would happen on this node.
 
         A key that moves away fails its watches. But a missing one may be created on another node,
-        and the router may not know yet that its slot is moving or has moved.
+        and the client may not know yet that its slot is moving or has moved.
         """
         state = self.state
         for watch in session.watched.watches:
             slot = key_slot(watch.key)
-            if state.owners[slot] is not state.myself:
-                return False
-            if slot in state.migrating and (watch.expired or watch.key not in watch.db.table):
+            owner = state.owners[slot]
+            if owner is not state.myself:
+                # Only a cluster client watches keys at a replica, or after ASK.
+                is_copy = owner is not None and owner is state.myself.master
+                if serves_router(session) or not (is_copy or slot in state.importing):
+                    return False
+            elif self.is_granted(slot) or (
+                slot in state.migrating and (watch.expired or watch.key not in watch.db.table)
+            ):
                 return False
         return True
 

@@ -14,6 +14,7 @@ from sentrio.cluster.machine.state import State, slot_bits
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_index import KeyIndex
 from sentrio.node.keyspace.key_table import entry_memory
+from sentrio.node.keyspace.keyspace import STAGED_PREFIX
 from sentrio.node.protocol.slots import SLOTS, find_ranges, iterate_slots, key_slot
 
 if TYPE_CHECKING:
@@ -114,6 +115,7 @@ class SlotIndex(KeyIndex):
         "_digits",
         "_used",
         "_drained",
+        "_staged",
     )
 
     def __init__(
@@ -134,9 +136,13 @@ class SlotIndex(KeyIndex):
         self._digits = bytearray()
         self._used = 0  # the same as an integer, or -1 if that is out of date
         self._drained = 0  # slots below this one have been freed by drain()
+        self._staged: dict[bytes, None] = {}  # the keys that begin with STAGED_PREFIX
 
     def add(self, entry: Entry) -> int:
-        slot = key_slot(entry.key)
+        key = entry.key
+        if key.startswith(STAGED_PREFIX):
+            self._staged[key] = None
+        slot = key_slot(key)
         entries = self._slots[slot]
         grown = ENTRY_BYTES
         if entries is None:
@@ -154,7 +160,10 @@ class SlotIndex(KeyIndex):
         return grown
 
     def discard(self, entry: Entry) -> int:
-        slot = key_slot(entry.key)
+        key = entry.key
+        if self._staged:
+            self._staged.pop(key, None)
+        slot = key_slot(key)
         entries = self._slots[slot]
         assert entries is not None
         last = entries.pop()
@@ -183,6 +192,20 @@ class SlotIndex(KeyIndex):
 
     def count_unlisted(self) -> int:
         return self.count_all(iterate_slots(self._find_unlisted()))
+
+    def sample_unlisted(self, limit: int) -> list[bytes]:
+        slots = list(iterate_slots(self._find_unlisted()))
+        step = 1 + self.count_all(slots) // (limit + 1)
+        keys: list[bytes] = []
+        start = 0
+        for slot in slots:
+            entries = self.entries(slot)
+            keys += [entry.key for entry in entries[start::step]]
+            start = (start - len(entries)) % step
+        return keys
+
+    def list_staged(self) -> list[bytes]:
+        return [key for key in self._staged if not self.is_hidden(key)]
 
     def select_listed(self, keys: list[bytes]) -> list[bytes]:
         slots = self._find_unlisted()

@@ -89,7 +89,7 @@ class Router(Component):
         self.coordination = Coordination(dispatcher, scripts.planner, self._start)
 
         handlers = make_refusing_handlers()
-        broadcasting = Broadcasting(handlers, dispatcher, broadcasts)
+        broadcasting = Broadcasting(handlers, dispatcher, broadcasts, self._start)
         broadcasting.reply_filters[b"config|resetstat"] = self._reset_statistics
         broadcasting.reply_filters[b"config|set"] = auth_gate.follow_password
         logins = Logins(handlers, dispatcher, auth_gate)

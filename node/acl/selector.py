@@ -23,11 +23,15 @@ BOTH: Final = READ | WRITE
 
 MAX_DATABASE: Final = 2**31 - 1
 
-# Two of Sentrio's own commands come with other rights, because rules that were written for Redis do
-# not name them. A router sends the first as its client's user. A node sends the second as the user
-# that it replicates with, and slots stay locked until it gets an answer.
+# Some of Sentrio's own commands come with other rights, because rules that were written for Redis
+# do not name them. A router sends these as its client's user.
 COMPLETIONS: Final = b"cluster|completions"
+COVERAGE: Final = b"cluster|coverage"
+RESUBSCRIBED: Final = b"cluster|resubscribed"
+# A node sends this as the user that it replicates with. Slots stay locked until it gets an answer.
 TRANSACTION_STATUS: Final = b"cluster|transaction_status"
+# The commands that count or list all keys. A router sends COVERAGE before them.
+KEY_REPORTS: Final = (b"dbsize", b"info", b"keys", b"randomkey")
 
 UNKNOWN_COMMAND: Final = b"Unknown command or category name in ACL"
 SYNTAX: Final = b"Syntax error"
@@ -353,6 +357,10 @@ class Selector:
     def _implies(self, name: bytes) -> bool:
         if name == TRANSACTION_STATUS:
             return self.allows(b"psync") or self.allows(b"cluster|syncslots")
+        if name == COVERAGE:
+            return any(self.allows(each) or each in self.first_arguments for each in KEY_REPORTS)
+        if name == RESUBSCRIBED:
+            return self.allows(b"ssubscribe") or b"ssubscribe" in self.first_arguments
         return name == COMPLETIONS and self.uses_data
 
     def allows_key(self, key: bytes, access: int) -> bool:

@@ -58,6 +58,14 @@ class KeyIndex:
         """
         return 0
 
+    def sample_unlisted(self, limit: int) -> list[bytes]:
+        """Return the keys that :meth:`count_unlisted` counts, or about ``limit`` evenly spaced."""
+        return []
+
+    def list_staged(self) -> list[bytes]:
+        """Return the keys that begin with STAGED_PREFIX and are not hidden."""
+        return []
+
     def select_listed(self, keys: list[bytes]) -> list[bytes]:
         """Return those of ``keys`` that SCAN, KEYS and RANDOMKEY may return."""
         return keys

@@ -59,6 +59,8 @@ class KeyspaceStatistics:
 
 STAGED_PREFIX: Final = b"sentrio-staged:"
 """Begins the temporary keys in which transactions build large values. These have no events."""
+STAGED_DEADLINE_MS: Final = 1
+"""The deadline of such a key, which has therefore expired from the start."""
 
 
 class Keyspace:

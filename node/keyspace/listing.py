@@ -7,9 +7,12 @@ from typing import Final
 
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_index import KeyIndex
+from sentrio.node.keyspace.keyspace import STAGED_DEADLINE_MS
 
 MAX_DRAWS: Final = 100
 """The number of random draws before falling back to a linear search for a visible key."""
+MAX_SAMPLES: Final = 4096
+"""The number of unlisted keys whose deadlines INFO looks up."""
 
 
 def index_keys(db: Database, index: KeyIndex) -> None:
@@ -21,14 +24,44 @@ def index_keys(db: Database, index: KeyIndex) -> None:
         db.value_memory += index.add(entry)
 
 
+def list_staged(db: Database) -> list[bytes]:
+    """Return the temporary keys of transactions, except for those that are hidden anyway."""
+    keys = [] if db.key_index is None else db.key_index.list_staged()
+    return [key for key in keys if db.deadline(key) == STAGED_DEADLINE_MS]
+
+
 def count_listed(db: Database) -> int:
     """Return the number of keys that clients can list, including expired ones."""
-    return db.count - (0 if db.key_index is None else db.key_index.count_unlisted())
+    index = db.key_index
+    if index is None:
+        return db.count
+    return db.count - index.count_unlisted() - _count_listed_staged(db, index)
+
+
+def count_listed_volatile(db: Database) -> int:
+    """Return how many of those have a deadline. Above MAX_SAMPLES unlisted keys, an estimate."""
+    index = db.key_index
+    if index is None or not db.volatile:
+        return db.volatile
+    count = db.volatile - _count_listed_staged(db, index)
+    if samples := index.sample_unlisted(MAX_SAMPLES):
+        found = len([key for key in samples if db.deadline(key) is not None])
+        count -= found * index.count_unlisted() // len(samples)
+    return max(count, 0)
+
+
+def _count_listed_staged(db: Database, index: KeyIndex) -> int:
+    staged = list_staged(db)
+    return len(index.select_listed(staged)) if staged else 0
 
 
 def select_listed(db: Database, keys: list[bytes]) -> list[bytes]:
     """Return the keys that clients can list, see :class:`.key_index.KeyIndex`."""
-    return keys if db.key_index is None else db.key_index.select_listed(keys)
+    if db.key_index is None:
+        return keys
+    if staged := list_staged(db):
+        keys = [key for key in keys if key not in staged]
+    return db.key_index.select_listed(keys)
 
 
 def random_listed_key(db: Database) -> bytes | None:

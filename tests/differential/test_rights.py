@@ -215,8 +215,8 @@ def test_a_category_covers_internal_and_module_commands(at_node: Client, categor
         if command.flags & MODULE or "syscmd" in command.spec.doc_flags
     ]
     members = {name for name in names if category in COMMANDS[name].spec.categories}
-    # It comes with the right to any command for data, which `test_implied_rights` covers.
-    implied = {b"cluster|completions"}
+    # These come with the rights to other commands, which `test_implied_rights` covers.
+    implied = {b"cluster|completions", b"cluster|coverage", b"cluster|resubscribed"}
     assert set(find_denied(at_node, f"-@{category}", names)) ^ members <= implied
 
 
@@ -226,7 +226,12 @@ def test_a_category_covers_internal_and_module_commands(at_node: Client, categor
         ("-@all +@connection +@transaction", []),
         ("-@all +get", [b"cluster|completions"]),
         ("-@all +publish", [b"cluster|completions"]),
-        ("-cluster -@admin", [b"cluster|completions"]),
+        ("-@all +info", [b"cluster|coverage"]),
+        ("-@all +ssubscribe -cluster|completions", [b"cluster|resubscribed"]),
+        (
+            "-cluster -@admin",
+            [b"cluster|completions", b"cluster|coverage", b"cluster|resubscribed"],
+        ),
         ("-@all +get -cluster|completions", []),
         ("-@all +psync", [b"cluster|transaction_status"]),
         ("-@all +psync -cluster|transaction_status", []),

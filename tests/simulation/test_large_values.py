@@ -19,6 +19,7 @@ from sentrio.cluster.machine.transactions.participant import COORDINATOR_TIMEOUT
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import Unreachable
+from sentrio.node.client.info import parse_info
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.keyspace import STAGED_PREFIX
 from sentrio.node.keyspace.observer import KeyspaceObserver
@@ -27,7 +28,7 @@ from tests.simulation.everything import Node
 from tests.simulation.test_cross_slot import FAULTS, at_step, get_participant
 from tests.simulation.test_distributed_execution import list_keys, read_counter, send_together
 from tests.simulation.test_exactly_once import Pipeline, Scene, play
-from tests.simulation.two_shards import SLOT
+from tests.simulation.two_shards import SLOT, STILL_KEYS
 from tests.suites import long
 from tests.workload.deployment import SERVICE
 from tests.workload.platform import Process
@@ -276,6 +277,55 @@ def test_a_move_survives_what_concerns_all_keys(place: int, request_: str) -> No
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("event", ["restart", "full resync", "reload", "rewrite"])
+def test_a_replica_that_loads_a_part_of_a_value_gets_the_rest(event: str) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        cluster, replica = scene.cluster, scene.replica
+        await client.call("RPUSH", "{a}old", *ITEMS * 40)
+        scene.simulation.set_latency(0.01)
+
+        async def disturb() -> None:
+            await midway(scene, lambda: None).wait()
+            if event == "full resync":
+                await cluster.call(scene.master, "DEBUG", "CHANGE-REPL-ID")
+                await cluster.call(scene.master, "CLIENT", "KILL", "TYPE", "replica")
+            elif event == "reload":
+                await cluster.call(replica, "DEBUG", "RELOAD")
+            else:
+                if event == "rewrite":
+                    await cluster.call(replica, "BGREWRITEAOF")
+                    await trio.sleep(0.5)
+                replica.crash(power=False)
+                cluster.repair()
+            await cluster.settle()
+            assert count_staged(scene.master), "the transfer has ended too early"
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(disturb)
+            assert await client.call("RENAME", "{a}old", "{b}new") == b"OK"
+        await cluster.settle()
+        assert describe(cluster.first, "{b}new") == [(ITEMS * 40, None)] * 2
+
+    play(scenario, CHUNKS)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("policy", ["volatile-ttl", "allkeys-lru"])
+def test_a_staged_value_is_not_evicted(policy: str) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        master, value = scene.master, b"x" * 2_000_000
+        await client.call("SET", "{a}old", value)
+        await client.pipeline([("SET", f"{{c}}{n}", value[:100_000], "EX", 999) for n in range(40)])
+        used = parse_info(await scene.cluster.call(master, "INFO", "memory"))["used_memory"]
+        await scene.cluster.call(master, "CONFIG", "SET", "maxmemory", int(used) + 500_000)
+        assert await client.call("RENAME", "{a}old", "{b}new") == b"OK"
+        assert int(parse_info(await scene.cluster.call(master, "INFO"))["evicted_keys"]) > 0
+        assert await client.call("GET", "{b}new") == value
+
+    play(scenario, f"maxmemory-policy {policy}")
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["list", "string"])
 def test_the_destination_slot_starts_to_move_during_a_transfer(kind: str) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
@@ -397,3 +447,87 @@ def test_a_slow_command_is_not_taken_for_a_silent_router() -> None:
         assert await read_counter(scene, "retries") == 0
 
     play(scenario, "sync-replica-timeout 5000")
+
+
+def test_a_staged_value_is_not_counted_drawn_or_tracked() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        cluster = scene.cluster
+        await client.call("FLUSHALL")
+        await client.call("RPUSH", "{a}old", *ITEMS * 2)
+        with scene.connect() as onlooker, scene.connect(scene.master) as tracked:
+            number = await tracked.call("CLIENT", "ID")
+            await tracked.call("CLIENT", "TRACKING", "ON", "BCAST", "REDIRECT", number)
+            await tracked.call("SUBSCRIBE", "__redis__:invalidate")
+            scene.simulation.set_latency(0.01)
+
+            async def look() -> dict[str, object]:
+                await midway(scene, lambda: None).wait()
+                size, info = await onlooker.pipeline([("DBSIZE",), ("INFO", "keyspace")])
+                seen = {"size": size, "info": parse_info(info)["db0"].split(",")[:2]}
+                for node in cluster.first:
+                    seen[node.name] = [
+                        await cluster.call(node, "RANDOMKEY"),
+                        await cluster.call(node, "CLUSTER", "COUNTKEYSINSLOT", SLOT),
+                        await cluster.call(node, "CLUSTER", "GETKEYSINSLOT", SLOT, 9),
+                        "db0" in parse_info(await cluster.call(node, "INFO", "keyspace")),
+                    ]
+                assert count_staged(scene.master), "the transfer has ended too early"
+                return seen
+
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(client.call, "RENAME", "{a}old", "{b}new")
+                seen = await look()
+            await trio.sleep(0.1)
+            seen["invalidated"] = (await tracked.call("PING"))[2]
+        nothing: list[object] = [None, 0, [], False]
+        assert seen == {
+            "size": 1,
+            "info": ["keys=1", "expires=0"],
+            "a1": nothing,
+            "a2": nothing,
+            "invalidated": [b"{b}new"],
+        }
+
+    play(scenario, "cluster-transaction-chunk-size 128")
+
+
+def test_the_successor_of_a_master_deletes_what_that_has_staged() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await scene.cluster.call(scene.replica, "DEBUG", "SET-ACTIVE-EXPIRE", 0)
+        await client.call("RPUSH", "{a}old", *ITEMS)
+
+        def kill_both() -> None:
+            scene.kill()
+            scene.router.crash(power=False)
+
+        midway(scene, kill_both)
+        with pytest.raises(Unreachable):
+            await client.pipeline(MOVE)
+        assert count_staged(scene.replica)
+        await scene.cluster.wait_until(lambda: not count_staged(scene.replica))
+
+    play(scenario, CHUNKS)
+
+
+def test_info_does_not_count_what_an_open_transaction_has_written() -> None:
+    script = """
+        redis.call('INCR', KEYS[1])
+        for i = 1, 60 do redis.call('INCRBY', KEYS[2], redis.call('INCR', KEYS[2]) % 2) end
+        return redis.call('DEL', KEYS[1], KEYS[2])
+    """
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        library = f"#!lua name=a\nredis.register_function('f', function(KEYS) {script} end)"
+        await client.call("FUNCTION", "LOAD", library)
+        scene.simulation.set_latency(0.005)
+        written = scene.cluster.when(
+            scene.master, lambda: b"{b}new" in list_keys(scene.master), lambda: None
+        )
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(client.call, "FCALL", "f", 2, "{b}new", "{a}new")
+            await written.wait()
+            with scene.connect() as onlooker:
+                info = parse_info(await onlooker.call("INFO", "keyspace"))
+            assert info["db0"].startswith(f"keys={len(STILL_KEYS)},")
+
+    play(scenario)

@@ -184,6 +184,22 @@ def test_the_source_keeps_its_keys_until_the_target_shard_is_back() -> None:
     play(scenario)
 
 
+def test_the_error_names_a_slot_whose_target_shard_is_dead() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        cluster = scene.cluster
+        await cluster.call(scene.master, *await open_slot(cluster), STILL_KEYS[0])
+        target = await cluster.identify(cluster.second[0])
+        for node in cluster.second:
+            node.crash(power=False)
+        (error,) = await client.pipeline([("MGET", STILL_KEYS[1], "{c}same shard")])
+        assert error.text.startswith(f"CLUSTERDOWN Slot {SLOT} is open")
+        assert target in error.text
+        assert "sentrio cluster fix" in error.text
+        assert await client.call("GET", STILL_KEYS[1]) == STILL_KEYS[1]
+
+    play(scenario, "cluster-require-full-coverage no", router_line="router-timeout 3000")
+
+
 CASES: Final = [
     (step, side, fault)
     for step in ("sending", "restored", "deleted", "taken")

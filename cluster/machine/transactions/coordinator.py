@@ -54,6 +54,7 @@ from sentrio.cluster.machine.transactions.messages import (
     STEP_TICKET,
     TIME,
     TRY,
+    UNAVAILABLE,
     USE,
     WAIT,
     WRITE,
@@ -92,11 +93,13 @@ INCOMPLETE: Final = encode_error(refusals.COMMIT_INCOMPLETE)
 class AttemptFailed(Exception):
     """Nothing has changed, and another attempt may succeed.
 
-    ``is_conflict``: a lock was not free. Otherwise a shard was not available.
+    ``is_conflict``: a lock was not free. Otherwise a shard was not available. ``wire`` is the error
+    for the client if this is the last attempt, or b"" if the shard has given no reason.
     """
 
-    def __init__(self, is_conflict: bool) -> None:
+    def __init__(self, is_conflict: bool, wire: bytes = b"") -> None:
         super().__init__(is_conflict)
+        self.wire = wire
         self.is_conflict = is_conflict
 
 
@@ -513,6 +516,8 @@ class Coordinator(Execution):
                 self._time = max(self._time, int(items[2][1:-2]))
         if status == REFUSED:
             raise StepRefused(items[-1])
+        if status == UNAVAILABLE:
+            raise AttemptFailed(False, b"".join(items[FIRST_REPLY:]))
         if status != DONE:
             raise AttemptFailed(status == LOCKED)
         at = FIRST_REPLY

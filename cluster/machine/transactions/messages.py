@@ -8,7 +8,8 @@ Lists of slots are numbers with spaces between them. A step is its kind, the num
 and these. ``TRANSACTION_RO`` is the same for requests that log nothing.
 
 The reply is an array: a status, the participant's fencing token, the part's time, and the replies
-of the steps in the client's protocol. After COMMIT, those of all deferred steps follow.
+of the steps in the client's protocol. After COMMIT, those of all deferred steps follow. After
+UNAVAILABLE, there is at most an error that gives the reason.
 """
 
 from __future__ import annotations

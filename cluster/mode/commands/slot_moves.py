@@ -19,12 +19,14 @@ from sentrio.cluster.machine.slot_moves import (
 )
 from sentrio.cluster.machine.state import ClusterNode
 from sentrio.cluster.mode.commands.family import ClusterFamily
+from sentrio.cluster.mode.migration.subscribers import SUBSCRIBERS
 from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import GATE_IMPORT, Session
+from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Map, Reply, ReplyError
-from sentrio.node.protocol.slots import SLOTS, iterate_slots
+from sentrio.node.protocol.slots import SLOTS, iterate_slots, key_slot
 
 if TYPE_CHECKING:
     from sentrio.cluster.mode.component import ClusterMode
@@ -198,6 +200,8 @@ class SlotMoveCommands(ClusterFamily):
         if word == b"CAPA":
             if move is not None and len(words) == 2 and words[0] == IN_SYNC and words[1].isalnum():
                 move.peer_shard = words[1]
+            elif move is not None and len(words) == 2 and words[0] == SUBSCRIBERS:
+                move.subscribers = parse_integer(argv[4]) or 0
             return NO_REPLY
         if word == b"FINISH" and len(argv) == FINISH_LENGTH:
             raise ReplyError(b"ERR No such slot migration job")
@@ -219,6 +223,21 @@ class SlotMoveCommands(ClusterFamily):
             cluster.saver.save_before_reply()
         cluster.settle()
         return NO_REPLY
+
+    @GROUP.command(
+        "cluster|resubscribed",
+        3,
+        "noscript loading stale skip_monitor skip_slowlog no_multi allow_busy",
+        since="8.8.0",
+        complexity="O(1)",
+        summary="Tells a slot's new owner that a router has renewed a subscription there.",
+        syntax="shardchannel",
+        doc_flags=("syscmd",),
+    )
+    def resubscribed(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Count it (:mod:`..migration.subscribers`). SSUBSCRIBE alone could be a new subscriber."""
+        self._mode.migration.subscribers.note_renewal(key_slot(argv[2]))
+        return OK
 
     def _establish(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Begin an import. The connection then carries the source's data."""

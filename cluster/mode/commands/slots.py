@@ -23,6 +23,7 @@ from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.guards import STAGE_MIGRATION
 from sentrio.node.engine.options import scan_options
 from sentrio.node.engine.session import Session
+from sentrio.node.keyspace.listing import list_staged
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
 from sentrio.node.protocol.slots import SLOTS, key_slot
@@ -75,7 +76,8 @@ class SlotCommands(ClusterFamily):
         if slot in cluster.hidden_slots:
             return 0
         cluster.shard_log.confirm_keys(ctx, slot)
-        return slot_index(ctx.db).count(slot)
+        staged = [key for key in list_staged(ctx.db) if key_slot(key) == slot]
+        return slot_index(ctx.db).count(slot) - len(staged)
 
     @GROUP.command(
         "cluster|getkeysinslot",
@@ -102,7 +104,9 @@ class SlotCommands(ClusterFamily):
         if slot in cluster.hidden_slots:
             return []
         cluster.shard_log.confirm_keys(ctx, slot)
-        keys = slot_index(ctx.db).keys(slot, limit)
+        staged = list_staged(ctx.db)
+        keys = slot_index(ctx.db).keys(slot, limit + len(staged))
+        keys = [key for key in keys if key not in staged][:limit]
         is_last = not keys and limit and not ctx.db.index and not ctx.deny_blocking
         if is_last and self._others is not None and self._others.move(ctx, slot):
             assert ctx.running is not None

@@ -78,9 +78,10 @@ class TransactionCommands(ClusterFamily):
                 raise ReplyError(NEEDS_ALL_RIGHTS)
             if not ctx.running.flags & WRITE and request.may_log:
                 raise ValueError("it needs CLUSTER TRANSACTION")
+            obstacle = b""
             if self._mode.state.migrating and self._open_slots is not None:
-                self._open_slots.note_request(request.locks)
-            return Encoded(transactions.receive(ctx, request))
+                obstacle = self._open_slots.note_request(request.locks)
+            return Encoded(transactions.receive(ctx, request, obstacle))
         except (ValueError, IndexError) as error:
             raise ReplyError(
                 f"ERR The transaction's request is malformed: {error}".encode()

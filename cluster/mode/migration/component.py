@@ -13,7 +13,13 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.machine.slot_moves import FLUSHED, MigrationDriver, SlotMove, SlotMoves
+from sentrio.cluster.machine.slot_moves import (
+    FLUSHED,
+    SUCCESS,
+    MigrationDriver,
+    SlotMove,
+    SlotMoves,
+)
 from sentrio.cluster.machine.state import ClusterNode
 from sentrio.cluster.mode.migration.dialer import MigrationDialer, Rejected
 from sentrio.cluster.mode.migration.grant_guard import GrantGuard
@@ -21,6 +27,11 @@ from sentrio.cluster.mode.migration.import_requests import ImportRequests
 from sentrio.cluster.mode.migration.slot_log import SlotLog
 from sentrio.cluster.mode.migration.slot_pause import SlotPause
 from sentrio.cluster.mode.migration.slot_snapshot import SlotSnapshot
+from sentrio.cluster.mode.migration.subscribers import (
+    SUBSCRIBERS,
+    AwaitedSubscribers,
+    count_subscriptions,
+)
 from sentrio.cluster.mode.tasks import TaskComponent
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import (
@@ -34,8 +45,7 @@ from sentrio.node.engine.session import (
     Session,
 )
 from sentrio.node.keyspace.key_index import KeyIndex
-from sentrio.node.migration.migration import Migration
-from sentrio.node.persistence.child import KIND_SLOTS, ChildExit, ForkChild
+from sentrio.node.persistence.child import KIND_SLOTS, ChildExit
 from sentrio.node.protocol.resp import Error, encode_request
 from sentrio.node.protocol.slots import iterate_slots, key_slot
 from sentrio.node.replication.feed import UNLIMITED
@@ -46,6 +56,7 @@ from sentrio.node.system.files import explain
 
 if TYPE_CHECKING:
     from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.node.composition import NodeComponents
     from sentrio.node.server.server import Server
 
 # Poll interval for the child's exit, after its output has ended.
@@ -78,9 +89,7 @@ class Export:
 class SlotMigration(TaskComponent, MigrationDriver):
     """Drives the slot moves of the state machine: connections, snapshots and pauses."""
 
-    def __init__(
-        self, server: Server, cluster: ClusterMode, child: ForkChild, migrate: Migration
-    ) -> None:
+    def __init__(self, server: Server, cluster: ClusterMode, node: NodeComponents) -> None:
         super().__init__(server.engine)
         self._server = server
         self._hub = server.hub
@@ -88,9 +97,11 @@ class SlotMigration(TaskComponent, MigrationDriver):
         self._log = server.log
         self._cluster = cluster
         self._redirector = cluster.redirector
-        self._child = child
-        self._migrate = migrate
-        self._pause = SlotPause(self.engine, cluster.redirector)
+        self._child = node.child
+        self._migrate = node.migration
+        self._pubsub = node.pubsub
+        self._pause = SlotPause(self.engine, cluster.redirector, holds_subscriptions=True)
+        self.subscribers = AwaitedSubscribers(self.engine, cluster.redirector)
         self._grants = GrantGuard(self.engine, cluster.redirector)
         self._dialer = MigrationDialer(server, cluster)
         self.requests = ImportRequests(self, self._dialer)
@@ -101,6 +112,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
         self._indexes: dict[SlotMove, list[KeyIndex | None]] = {}
         self._was_loading = True
         self.exported_bytes = 0
+        cluster.redirector.is_granted = self._is_granted
         self.engine.observers.import_errors.append(self._fail_import)
 
     @property
@@ -112,6 +124,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
             self._indexes.clear()  # a full resync replaces the data, even an empty dataset
         self._was_loading = self._server.loading
         self.keep_alive(now_ns)
+        self.subscribers.review(now_ns)
         self._start_snapshot()
         if not self._exports:
             self._hub.barriers.remove(BARRIER_SLOT_MIGRATION)
@@ -125,7 +138,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
             )
 
     def idle_time(self) -> float:
-        return 0.0 if self._moves.any_in_progress else 1.0
+        return 0.0 if self._moves.any_in_progress or self.subscribers.slots else 1.0
 
     # Connections.
 
@@ -215,6 +228,8 @@ class SlotMigration(TaskComponent, MigrationDriver):
         export = self._exports.get(move)
         if export is not None:
             self._flush(export)
+            if words == ("PAUSED",) and (count := count_subscriptions(self._pubsub, move.slots)):
+                export.replica.push(encode_message(("CAPA", SUBSCRIBERS, str(count))))
             export.replica.push(wire)
             return
         for number, other in self._senders.items():
@@ -329,7 +344,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
     def is_caught_up(self, move: SlotMove) -> bool:
         export = self._exports[move]
         limit = self._config.integer("slot-migration-max-failover-repl-bytes")
-        if export.held or self._is_changing(move.slots):
+        if export.held or self._is_changing(move.slots) or move.slots & self.subscribers.slots:
             return False
         self._flush(export)
         return limit < 0 or export.held_size + export.replica.unsent <= limit
@@ -359,6 +374,9 @@ class SlotMigration(TaskComponent, MigrationDriver):
     def leaving(self) -> int:
         """The slots, as bits, that their target may have taken over by now."""
         return self._pause.slots | self._grants.granted
+
+    def _is_granted(self, slot: int) -> bool:
+        return bool(self.leaving and self._moves.granted >> slot & 1)
 
     def copied_on_write(self, move: SlotMove) -> int:
         """Return how many bytes of memory the move's child has copied."""
@@ -425,6 +443,8 @@ class SlotMigration(TaskComponent, MigrationDriver):
     def unhide_keys(self, move: SlotMove) -> None:
         self._cluster.hidden_slots.discard(move.slots)
         self._indexes.pop(move, None)
+        if move.state == SUCCESS:
+            self.subscribers.begin(move)
         if self.engine.blocking.postponed:
             self.engine.blocking.resume_postponed()  # perhaps another attempt
 

@@ -22,7 +22,7 @@ from sentrio.node.client.codec import Word, encode_requests
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.topology import NotClusterNodes, parse_view
 from sentrio.node.engine.component import MAX_IDLE_SECONDS
-from sentrio.node.protocol.resp import Error, Reply
+from sentrio.node.protocol.resp import Error, Reply, encode_error
 from sentrio.node.replication.sync.confirmation import await_commit
 from sentrio.node.server.waiting import wait_for_script
 
@@ -50,14 +50,28 @@ class OpenSlots(TaskComponent):
         self._warnings: dict[int, str] = {}  # the last one about each wanted slot
         cluster.redirector.on_split.append(self._note_wanted)
 
-    def note_request(self, locks: Locks) -> None:
-        """Note the open slots that keep a transaction from taking these locks."""
+    def note_request(self, locks: Locks) -> bytes:
+        """Note the open slots that keep a transaction from taking these locks.
+
+        Return the encoded error that its client gets if this lasts, or b"" if there are none.
+        """
         migrating = self._cluster.state.migrating
-        slots = list(locks)
+        slots = [slot for slot in locks if slot in migrating]
         if WHOLE_SHARD in locks:
             slots += [slot for slot, target in migrating.items() if not target.slot_count]
         for slot in slots:
             self._note_wanted(slot)
+        return self._explain(slots[0]) if slots else b""
+
+    def _explain(self, slot: int) -> bytes:
+        target = self._cluster.state.migrating[slot]
+        reason = self._warnings.get(slot, "The migration has not ended within router-timeout")
+        text = (
+            f"CLUSTERDOWN Slot {slot} is open for a migration to node {target.name}, which may "
+            f"have some of its keys, so the request was not executed. {reason}. Start that node if "
+            "it is down, and run `sentrio cluster fix`."
+        )
+        return encode_error(text.encode())
 
     def _note_wanted(self, slot: int) -> None:
         if slot in self._cluster.state.migrating and slot not in self._wanted_at_ns:

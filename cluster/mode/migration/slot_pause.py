@@ -8,6 +8,7 @@ from sentrio.cluster.mode.routing import Redirector
 from sentrio.node.engine.command import MAY_REPLICATE, WRITE, Command
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_PAUSE
+from sentrio.node.engine.proxies import serves_router
 from sentrio.node.engine.session import GATE_NO_KEYSPACE, Session
 from sentrio.node.protocol.resp import NO_REPLY, Reply
 
@@ -16,12 +17,16 @@ WRITING_SCRIPTS: Final = frozenset((b"eval", b"evalsha", b"fcall"))
 
 
 class SlotPause:
-    """The guard that postpones writes to paused slots. It is installed only during a pause."""
+    """The guard that postpones writes to paused slots. It is installed only during a pause.
 
-    __slots__ = ("slots", "_engine", "_redirector")
+    ``holds_subscriptions``: it also postpones a router's SSUBSCRIBE (:mod:`.subscribers`).
+    """
 
-    def __init__(self, engine: Engine, redirector: Redirector) -> None:
+    __slots__ = ("slots", "_holds_subscriptions", "_engine", "_redirector")
+
+    def __init__(self, engine: Engine, redirector: Redirector, holds_subscriptions: bool) -> None:
         self.slots = 0  # as bits
+        self._holds_subscriptions = holds_subscriptions
         self._engine = engine
         self._redirector = redirector
 
@@ -51,7 +56,8 @@ class SlotPause:
             requests = [(queued.command, queued.argv) for queued in session.transaction.queue]
         elif session.transaction is not None:
             return None  # it is queued
-        if not flags & CHANGES:
+        is_held = self._holds_subscriptions and command.name == b"ssubscribe"
+        if not flags & CHANGES and not (is_held and serves_router(session)):
             return None
         for each, words in requests:
             if self._concerns(each, words):

@@ -12,6 +12,7 @@ from sentrio.cluster.machine.transactions.messages import (
     GRANTED,
     IS_ELSEWHERE,
     SLOT_COUNT,
+    UNAVAILABLE,
     TransactionRequest,
     TransferFailed,
     encode_response,
@@ -111,8 +112,11 @@ class ShardTransactions(TaskComponent):
 
     # Requests.
 
-    def receive(self, link: Session, request: TransactionRequest) -> bytes:
-        """Return the encoded reply to a coordinator's request. Raises ValueError or IndexError."""
+    def receive(self, link: Session, request: TransactionRequest, obstacle: bytes) -> bytes:
+        """Return the encoded reply to a coordinator's request. Raises ValueError or IndexError.
+
+        ``obstacle`` is the encoded error that explains why its locks are unavailable, or b"".
+        """
         if not self._is_guarding:
             self._start_guarding()
         self._workspace.use_link(link)
@@ -122,6 +126,8 @@ class ShardTransactions(TaskComponent):
             status = self.participant.receive(request, link.id, self._now(), replies)
         finally:
             self._may_be_committing = False
+        if status == UNAVAILABLE:
+            replies = [obstacle] if obstacle else []
         part = self.participant.parts.get(request.txid)
         time = 0
         if part is not None:
@@ -176,9 +182,11 @@ class ShardTransactions(TaskComponent):
     # Time.
 
     def tick(self, now_ns: int) -> None:
+        participant = self.participant
+        if participant.is_active and self.may_log():
+            self._workspace.transfers.delete_leftovers()
         if not self._is_guarding:
             return
-        participant = self.participant
         now = now_ns // 1_000_000
         # After a slow command, the coordinators only seem silent: their requests are still unread.
         if now - self._ticked_at > STALL_MS:
@@ -187,13 +195,7 @@ class ShardTransactions(TaskComponent):
         participant.tick(now)
         self._guard.tick()
         self._pass_locks_on()
-        transfers = self._workspace.transfers
-        if not participant.is_active:
-            transfers.leftovers = {}  # the new master deletes them
-        elif transfers.leftovers and self.may_log():
-            transfers.delete_leftovers()
-        has_work = participant.parts or participant.outcomes or transfers.leftovers
-        is_needed = participant.is_active and has_work
+        is_needed = participant.is_active and (participant.parts or participant.outcomes)
         if not is_needed and not self._guard.waiting:
             self._stop_guarding()
 
@@ -207,6 +209,7 @@ class ShardTransactions(TaskComponent):
         state = cluster.state
         moves = cluster.machine.slot_moves
         leaving = moves.leaving if moves.all else 0
+        leaving |= cluster.migration.subscribers.slots  # a step may publish
         shrinking = cluster.migration.list_shrinking_slots()
         for slot in locks:
             if slot == WHOLE_SHARD:

@@ -9,7 +9,8 @@ at once. The commit only renames that key, whatever its size, and so do the repl
 
 A staged key has expired from the start. So clients cannot see it, here or on any kind of replica,
 while logged commands can. The lock on its slot keeps it from being deleted. Without that lock, it
-disappears like any expired key, so no failure can leave it behind.
+disappears like any expired key, so no failure can leave it behind. Unlike other expired keys, it is
+not counted (:mod:`sentrio.node.keyspace.listing`).
 """
 
 from __future__ import annotations
@@ -30,7 +31,8 @@ from sentrio.node.engine.command import WRITE, Command
 from sentrio.node.engine.engine import Engine
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_table import object_memory
-from sentrio.node.keyspace.keyspace import STAGED_PREFIX
+from sentrio.node.keyspace.keyspace import STAGED_DEADLINE_MS, STAGED_PREFIX
+from sentrio.node.keyspace.listing import list_staged
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import (
     MAX_LOGGED_BULK_BYTES,
@@ -41,7 +43,6 @@ from sentrio.node.protocol.resp import (
 )
 from sentrio.node.structures.collection import Collection, Value
 
-STAGED_DEADLINE_MS: Final = 1
 MAX_COPIED_ELEMENTS: Final = 512  # a collection with more is lent to whatever only reads it
 # The first byte of a chunk tells whether it ends with a whole request.
 WHOLE: Final = b"+"
@@ -84,7 +85,7 @@ class _PartTransfers:
 
     results   values that commands have left, with their deadlines, until they are sent
     inputs    received values, by the names of their keys
-    staged    the temporary keys, with their databases
+    staged    the temporary key that is being built
     partial   received chunks that do not end with a whole request
     """
 
@@ -94,7 +95,7 @@ class _PartTransfers:
         self.sender: _Sender | None = None
         self.results: list[tuple[Value, int] | None] = []
         self.inputs: dict[bytes, Value] = {}
-        self.staged: list[tuple[int, bytes]] = []
+        self.staged = b""
         self.partial: list[bytes] = []
         self.is_logging = True  # otherwise the value that is being staged becomes changes
 
@@ -110,12 +111,10 @@ class Transfers:
     """The transfers of one node. Steps raise TransferFailed, or ValueError if they are malformed.
 
     chunk_bytes   the size of a chunk, and of the largest value that needs none
-    leftovers     the temporary keys of parts that are prepared or have ended, with their databases
     """
 
     def __init__(self, engine: Engine, in_place: InPlaceWrites) -> None:
         self.chunk_bytes = 0
-        self.leftovers: dict[tuple[int, bytes], None] = {}
         self._engine = engine
         self._in_place = in_place
         self._parts: dict[bytes, _PartTransfers] = {}  # by the ID of the part
@@ -218,9 +217,9 @@ class Transfers:
                 raise StepRefused(encode_error(refusals.RESERVED_KEY % name))
             # The commit executes the earlier changes first, and a flush would delete the key.
             state.is_logging = not any(each[0] == DEFERRED or name in each for each in part.changes)
-            state.staged.append((db.index, name))
+            state.staged = name
             requests.insert(0, [b"UNLINK", name])  # an earlier attempt may have left it
-        elif not state.staged or state.staged[-1][1] != name:
+        elif state.staged != name:
             raise ValueError(f"{name!r} is not being staged")
         if not state.is_logging:
             for argv in requests:
@@ -263,18 +262,18 @@ class Transfers:
         """Free the values of a part that has no further steps. Its temporary keys stay."""
         state = self._parts.pop(part.txid, None)
         if state is not None:
-            self.leftovers.update(dict.fromkeys(state.staged))
             for value in state.list_values():
                 self._engine.keyspace.trash.discard(value)
 
     def delete_leftovers(self) -> None:
-        """Let the temporary keys of aborted parts expire. Active expiry could take much longer."""
-        for index, name in list(self.leftovers):
-            db = self._engine.keyspace.databases[index]
-            db.peek(name)
-            if db.deadline(name) != STAGED_DEADLINE_MS:
-                del self.leftovers[index, name]
-        self._engine.propagation.settle_background()
+        """Let the temporary keys expire whose slots are not locked, whoever has built them.
+
+        Active expiry could take much longer, and a slot cannot be given away while it has a key.
+        """
+        for db in self._engine.keyspace.databases:
+            for name in list_staged(db) if db.volatile else ():
+                db.peek(name)
+                self._engine.propagation.settle_background()
 
     def measure(self) -> int:
         """Return the bytes of the values that no key has."""

@@ -91,7 +91,7 @@ class _Report:
 
 
 class _Schedule:
-    """Spaces out attempts that move nothing. ``earlier`` is the previous window's survey, if any."""
+    """Spaces out attempts that move nothing. ``earlier`` is the last window's survey, if any."""
 
     def __init__(self) -> None:
         self.earlier: dict[UpstreamNode, _Report] = {}

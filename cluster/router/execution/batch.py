@@ -222,7 +222,7 @@ class Batch:
             if not failure.is_conflict or conflicts > MAX_IMMEDIATE_RETRIES:
                 dispatcher.refresh_soon()
                 yield pause(RETRY_DELAY_NS)
-            error_reply = self._check_retry(self.jobs[0], failure.is_conflict)
+            error_reply = self._check_retry(self.jobs[0], failure)
             if error_reply:
                 self._replies = [error_reply]
                 return
@@ -296,14 +296,14 @@ class Batch:
     def _has_cancelled_job(self) -> bool:
         return any(job.is_cancelled for job in self.jobs)
 
-    def _check_retry(self, job: Job, is_conflict: bool) -> bytes:
+    def _check_retry(self, job: Job, failure: AttemptFailed) -> bytes:
         """Return the error that ends a lone job after a failed attempt, or b""."""
         dispatcher = self._dispatcher
         client = job.client
         waited_ns = dispatcher.engine.ended_ns - self.created_ns
         if job.is_cancelled:
             return DROPPED
-        if is_conflict:
+        if failure.is_conflict:
             # A script may have run for long before it met the conflict.
             is_late = dispatcher.record_failure(job.request)
             return TIMED_OUT if is_late and waited_ns > MIN_CONFLICT_TIMEOUT_NS else b""
@@ -314,7 +314,7 @@ class Batch:
             # The client has probably timed out, and sends the request again.
             client.drop_from(job.request)
             return DROPPED
-        return TIMED_OUT if dispatcher.record_failure(job.request) else b""
+        return (failure.wire or TIMED_OUT) if dispatcher.record_failure(job.request) else b""
 
     def _abort(self) -> None:
         if self.attempt is not None:

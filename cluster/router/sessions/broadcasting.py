@@ -1,10 +1,17 @@
-"""Sends a request to all masters or all nodes, and merges their replies."""
+"""Sends a request to all masters or all nodes, and merges their replies.
+
+A request that counts or lists keys is repeated unless the masters' replies cover each slot once
+(:mod:`..planning.coverage`).
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import Final
+
+import trio
 
 from sentrio.cluster.mode.sharing.scope import runs_at_one_node
 from sentrio.cluster.router.call import NO_SLOT, Call
@@ -16,22 +23,37 @@ from sentrio.cluster.router.planning.broadcasts import (
     concerns_all_nodes,
     is_best_effort,
 )
-from sentrio.cluster.router.planning.merging import Merge
+from sentrio.cluster.router.planning.coverage import Coverage
+from sentrio.cluster.router.planning.merging import Merge, Parts
 from sentrio.cluster.router.upstream.connector import URGENT
-from sentrio.cluster.router.upstream.dispatcher import Dispatcher
-from sentrio.cluster.router.upstream.errors import SKIPPED, UNBOUND, UNCERTAIN
+from sentrio.cluster.router.upstream.dispatcher import RETRY_DELAY_NS, Dispatcher
+from sentrio.cluster.router.upstream.errors import DISPUTED, SKIPPED, UNBOUND, UNCERTAIN
 from sentrio.cluster.router.upstream.identity import Identity
 from sentrio.cluster.router.upstream.node import UpstreamNode
+from sentrio.cluster.router.upstream.pool import Pool
 from sentrio.cluster.router.upstream.request import Callback, ChunkCallback
+from sentrio.node.acl.selector import KEY_REPORTS
 from sentrio.node.engine.command import READONLY, Command
+from sentrio.node.engine.promises import ReplyBatch
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, Reply
 from sentrio.node.protocol.retries import NOT_EXECUTED
 
 NOT_SENTRIO: Final = b"-" + refusals.NOT_A_SENTRIO_NODE.partition(b"%")[0]
-# Commands that also need the keys of a master that owns no slot yet.
-KEY_REPORTS: Final = frozenset((b"dbsize", b"info", b"keys", b"randomkey"))
+# For so long INFO is repeated. Then it is answered anyway, since it is needed most during faults.
+MIN_TIMEOUT_NS: Final = 1_000_000_000
+
+
+@dataclass(frozen=True, slots=True)
+class _Broadcast:
+    """A client's request, the place of its reply, and the monotonic time of its first attempt."""
+
+    client: Client
+    call: Call
+    batch: ReplyBatch
+    index: int
+    began_ns: int
 
 
 class Broadcasting:
@@ -42,60 +64,54 @@ class Broadcasting:
     router itself adds to the nodes' replies.
     """
 
-    def __init__(self, handlers: Handlers, dispatcher: Dispatcher, broadcasts: Broadcasts) -> None:
+    def __init__(
+        self,
+        handlers: Handlers,
+        dispatcher: Dispatcher,
+        broadcasts: Broadcasts,
+        start: Callable[[Callable[[], Awaitable[None]]], None],
+    ) -> None:
         self.broadcasts = broadcasts
         self.observers: dict[bytes, Callable[[Client, list[bytes], bytes], None]] = {}
         self.own_parts: dict[bytes, Callable[[Client, list[bytes]], bytes]] = {}
         self.reply_filters: dict[bytes, Callable[[list[bytes], bytes], bytes]] = {}
         self._dispatcher = dispatcher
-        handlers |= dict.fromkeys(broadcasts.names, self.broadcast)
+        self._start = start
+        handlers |= dict.fromkeys((*broadcasts.names, *KEY_REPORTS), self.broadcast)
 
     def broadcast(self, client: Client, call: Call) -> Reply:
         """Send a request to all masters that own slots, or to all nodes."""
         if client.try_fence(call, call.command.name not in URGENT):
-            self._send(client, call)
+            parts, merge = self.broadcasts.fan_out(call.command, call.argv)
+            if not parts:
+                return client.forward(call, NO_SLOT)
+            now_ns = self._dispatcher.engine.ended_ns
+            self._send(_Broadcast(client, call, *client.add(), now_ns), parts, merge)
         return NO_REPLY
 
-    def _send(self, client: Client, call: Call) -> None:
-        command, argv = call.command, call.argv
-        is_urgent = command.name in URGENT
-        parts, merge = self.broadcasts.fan_out(command, argv)
-        if not parts:
-            client.forward(call, NO_SLOT)
-            return
+    def _send(self, broadcast: _Broadcast, parts: Parts, merge: Merge) -> None:
+        client, command, argv = broadcast.client, broadcast.call.command, broadcast.call.argv
         if command.name in self.own_parts:
             merge = partial(_add_part, merge, partial(self.own_parts[command.name], client, argv))
         dispatcher = self._dispatcher
         pool = client.pool
-        if is_urgent:
+        if command.name in URGENT:
             # A shared connection may be stuck behind the script. Use database 0, because a busy
             # node refuses SELECT.
             identity = Identity(client.user, client.password, client.session.protocol, 0)
             pool = dispatcher.open_pool(identity)
-        batch, index = client.add()
-
-        def end(wire: bytes) -> None:
-            if is_urgent:
-                dispatcher.close_pool(pool)
-            rewrite_reply = self.reply_filters.get(command.name)
-            batch.fulfill(index, wire if rewrite_reply is None else rewrite_reply(argv, wire))
-            if command.name in self.observers:
-                self.observers[command.name](client, argv, wire)
-
-        tips = command.spec.tips
-        slotless_nodes = dispatcher.slotless_nodes if concerns_all_nodes(command, argv) else []
-        if command.name in KEY_REPORTS:
-            slotless_nodes = dispatcher.list_importers()
-        if runs_at_one_node(command, argv):
-            slotless_nodes = []
+        slotless_nodes = self._list_slotless_nodes(command, argv)
+        coverage = Coverage(command, argv)
+        end = partial(self._end, broadcast, pool, coverage)
         collector = ReplyCollector(client, len(parts) + len(slotless_nodes), merge, end)
         collector.one_success_suffices = (
-            "response_policy:one_succeeded" in tips or command.name == b"latency|graph"
+            "response_policy:one_succeeded" in command.spec.tips or command.name == b"latency|graph"
         )
         if command.name == b"keys":
-            collector.on_chunks = partial(batch.fulfill_chunks, index)
+            collector.on_chunks = partial(self._end_in_chunks, broadcast, coverage)
         for number, (slot, _) in enumerate(parts):
             request = dispatcher.make(argv, slot, bool(command.flags & READONLY), client)
+            coverage.add(request)
             request.is_optional = is_best_effort(command)
             take = partial(collector.take, number)
             request.receiver = ChunkCallback(
@@ -105,6 +121,7 @@ class Broadcasting:
             dispatcher.send(pool, request)
         for number, target in enumerate(slotless_nodes, len(parts)):
             request = dispatcher.make(argv, 0, False)
+            coverage.add(request)
             request.pinned = True
             take = partial(collector.take, number)
             request.receiver = Callback(partial(self._filter_slotless_reply, command, target, take))
@@ -112,6 +129,60 @@ class Broadcasting:
                 request.answer(SKIPPED)
             else:
                 pool.open(target).post(request)
+
+    def _list_slotless_nodes(self, command: Command, argv: list[bytes]) -> list[UpstreamNode]:
+        """Return the nodes without slots that get a request. Importers have keys already."""
+        if command.name in KEY_REPORTS:
+            return self._dispatcher.list_importers()
+        if concerns_all_nodes(command, argv) and not runs_at_one_node(command, argv):
+            return self._dispatcher.slotless_nodes
+        return []
+
+    def _end(self, broadcast: _Broadcast, pool: Pool, coverage: Coverage, wire: bytes) -> None:
+        name, argv = broadcast.call.command.name, broadcast.call.argv
+        if name in URGENT:
+            self._dispatcher.close_pool(pool)
+        if wire[0] != ERROR and not self._accept(broadcast, coverage):
+            return
+        rewrite_reply = self.reply_filters.get(name)
+        reply = wire if rewrite_reply is None else rewrite_reply(argv, wire)
+        broadcast.batch.fulfill(broadcast.index, reply)
+        if name in self.observers:
+            self.observers[name](broadcast.client, argv, wire)
+
+    def _end_in_chunks(
+        self, broadcast: _Broadcast, coverage: Coverage, chunks: list[bytes]
+    ) -> None:
+        if self._accept(broadcast, coverage):
+            broadcast.batch.fulfill_chunks(broadcast.index, chunks)
+
+    def _accept(self, broadcast: _Broadcast, coverage: Coverage) -> bool:
+        """Return whether the client gets the merged reply. If not, repeat or fail its request."""
+        if coverage.is_exact():
+            return True
+        dispatcher = self._dispatcher
+        waited_ns = dispatcher.engine.ended_ns - broadcast.began_ns
+        if is_best_effort(broadcast.call.command):
+            if waited_ns > MIN_TIMEOUT_NS or any(
+                node.is_failed for _, node in dispatcher.masters()
+            ):
+                return True
+        elif waited_ns > max(dispatcher.timeout_ns, MIN_TIMEOUT_NS):
+            broadcast.batch.fulfill(broadcast.index, DISPUTED)
+            return False
+        self._start(partial(self._repeat_later, broadcast, max(RETRY_DELAY_NS, waited_ns // 2)))
+        return False
+
+    async def _repeat_later(self, broadcast: _Broadcast, delay_ns: int) -> None:
+        await trio.sleep(delay_ns / 1e9)
+        self._dispatcher.refresh(partial(self._repeat, broadcast))  # there may be another master
+
+    def _repeat(self, broadcast: _Broadcast) -> None:
+        parts, merge = self.broadcasts.fan_out(broadcast.call.command, broadcast.call.argv)
+        if parts and not broadcast.client.connection.closed:
+            self._send(broadcast, parts, merge)
+        else:
+            broadcast.batch.fulfill(broadcast.index, UNBOUND)
 
     def _note_skipped(
         self, command: Command, slot: int, take: Callable[[bytes], None], wire: bytes

@@ -48,6 +48,7 @@ if TYPE_CHECKING:
 
 # HELLO needs no permission and always gets a reply, so it marks the end of a request group.
 TERMINATOR: Final = [b"HELLO"]
+RESUBSCRIBED: Final = [b"CLUSTER", b"RESUBSCRIBED"]
 
 
 class Subscriptions:
@@ -279,11 +280,9 @@ class Subscriptions:
         session = client.session
         kind, name = map(read_text, read_items(wire)[:2])
         if kind == b"sunsubscribe":
-            if name in session.subscriptions.shard_channels:  # the slot has another owner now
-                word = b"ssubscribe"
-                self._subscribe_upstream(
-                    client, word, [name], partial(self._retry_until_subscribed, client, word)
-                )
+            if _wants_shard_channel(session, name):  # the slot has another owner now
+                on_end = partial(self._report_renewal, client, name)
+                self._subscribe_upstream(client, b"ssubscribe", [name], on_end)
         elif kind.endswith(b"message") and name in _list_names(session, kind):
             is_event = name.startswith(EVENT_PATTERNS)  # which only one node delivers
             if kind == b"pmessage" and not is_event and matches_events_and_more(name):
@@ -292,6 +291,14 @@ class Subscriptions:
                     return  # every master has sent it
             if is_event or duplicates.admit(wire, self._dispatcher.engine.ended_ns):
                 session.send(wire if session.protocol == 3 else b"*" + wire[1:])
+
+    def _report_renewal(self, client: Client, name: bytes, errors: list[bytes]) -> None:
+        """Let the new owner of a shard channel publish again. It has waited for its subscribers."""
+        if errors:
+            self._retry_until_subscribed(client, b"ssubscribe", errors)
+        elif client.pubsub_pool is not None:
+            request = self._dispatcher.make([*RESUBSCRIBED, name], key_slot(name), True)
+            self._dispatcher.send(client.pubsub_pool, request)
 
     def _is_from_pubsub_node(self, client: Client) -> bool:
         """Return whether the message that is being passed on is from the client's pub/sub node."""
@@ -308,6 +315,14 @@ def _list_names(session: Session, word: bytes) -> dict[bytes, None]:
     if word.startswith((b"ss", b"su", b"sm")) and word != b"subscribe":
         return session.subscriptions.shard_channels
     return session.subscriptions.channels
+
+
+def _wants_shard_channel(session: Session, name: bytes) -> bool:
+    """Return whether a client is subscribed, or its SSUBSCRIBE is waiting for other nodes."""
+    wait = session.blocked
+    if wait is not None and wait.command.name == b"ssubscribe" and name in wait.argv[1:]:
+        return True
+    return name in session.subscriptions.shard_channels
 
 
 def _count(session: Session, word: bytes) -> int:

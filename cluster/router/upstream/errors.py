@@ -26,5 +26,9 @@ TIMED_OUT: Final = (
     b"router-timeout. A shard has no master, or a slot is locked or open for a migration. See "
     b"`sentrio cluster check`.\r\n"
 )
+DISPUTED: Final = (
+    b"-CLUSTERDOWN The masters disagree about the owner of a slot, so its keys would be counted "
+    b"twice or not at all. See `sentrio cluster check`.\r\n"
+)
 # Unlike the others, this text is not encoded.
 NO_NODE: Final = b"CLUSTERDOWN No node answers, and only a node can check the user's rights"

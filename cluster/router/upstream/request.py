@@ -124,14 +124,18 @@ class RequestGroup:
     """Requests that are sent together and yield one reply, such as a transaction.
 
     With ``has_terminator``, requests may be answered by push messages instead of replies. The last
-    request is then one that never fails, and its reply ends the group.
+    request is then one that never fails, and its reply ends the group. With ``is_lenient``, the
+    group's reply is that to the last request, even if others have failed, too.
     """
 
-    __slots__ = ("requests", "has_terminator", "replies")
+    __slots__ = ("requests", "has_terminator", "is_lenient", "replies")
 
-    def __init__(self, requests: list[list[bytes]], has_terminator: bool) -> None:
+    def __init__(
+        self, requests: list[list[bytes]], has_terminator: bool, is_lenient: bool = False
+    ) -> None:
         self.requests = requests
         self.has_terminator = has_terminator
+        self.is_lenient = is_lenient
         self.replies: list[bytes] = []
 
     def encode(self) -> bytes:
@@ -151,7 +155,7 @@ class RequestGroup:
                 return b""
         elif len(replies) < len(self.requests):
             return b""
-        elif wire[0] != ERROR:
+        elif wire[0] != ERROR or self.is_lenient:
             return wire
         errors = [each for each in replies if each[0] == ERROR]
         for error in errors:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.information import Fields
+from sentrio.node.keyspace.listing import count_listed, count_listed_volatile, list_staged
 from sentrio.node.protocol.numerals import human_size
 from sentrio.node.rdb.crc64 import crc64
 from sentrio.node.server.hub import Hub
@@ -93,12 +94,14 @@ class CoreStats:
 
     ``mode`` is ``redis_mode``. ``run_id`` identifies this run of the server: 40 hexadecimal digits,
     new at each start. ``count_replicated`` returns the bytes received from masters and those sent
-    to replicas, on a server that has replication.
+    to replicas, on a server that has replication. With ``counts_listed_keys``, the keyspace section
+    leaves out the keys that another shard counts, as DBSIZE does. A router adds those figures up.
     """
 
     __slots__ = (
         "mode",
         "run_id",
+        "counts_listed_keys",
         "_count_replicated",
         "_engine",
         "_hub",
@@ -120,6 +123,7 @@ class CoreStats:
     ) -> None:
         self.mode = mode
         self.run_id = server.run_id
+        self.counts_listed_keys = False
         self._count_replicated = count_replicated
         self._engine: Engine = server.engine
         self._hub: Hub = server.hub
@@ -384,8 +388,15 @@ class CoreStats:
     def collect_keyspace(self) -> Fields:
         fields: Fields = []
         for db in self._engine.keyspace.databases:
-            if count := len(db):
-                expiring = min(count, db.volatile)
+            if not db.count:
+                continue
+            if self.counts_listed_keys:
+                count, expiring = count_listed(db), count_listed_volatile(db)
+            else:
+                staged = len(list_staged(db))
+                count, expiring = len(db) - staged, db.volatile - staged
+            if count:
+                expiring = min(count, expiring)
                 text = f"keys={count},expires={expiring},avg_ttl={db.average_ttl}"
                 if subexpiring := db.subexpiring:
                     text += f",subexpiry={subexpiring}"

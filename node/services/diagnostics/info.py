@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import INFO_CACHE_NS, InfoFormatter, Section
+from sentrio.node.engine.proxies import serves_router
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Reply, Verbatim
 from sentrio.node.server.limits import NetworkStatistics
@@ -116,7 +117,8 @@ class Information(Component):
         engine = self.engine
         cached = self._cached
         executed = engine.statistics.executed
-        state = self._state()
+        is_routed = serves_router(ctx)
+        state = self._state(), is_routed
         if (
             cached is not None
             and executed == cached.executed
@@ -130,7 +132,9 @@ class Information(Component):
             wanted = [name.lower().decode("latin-1") for name in argv[1:]]
             if "module_list" in wanted:
                 wanted.append("modules")
+            self.stats.counts_listed_keys = is_routed
             text = self.print(wanted)
+            self.stats.counts_listed_keys = False
             until_ns = engine.ended_ns + INFO_CACHE_NS
             self._cached = CachedInfo(argv, text, executed + 1, state, until_ns)
         # Redis's sentinel replies with a plain bulk string.

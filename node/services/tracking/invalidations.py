@@ -17,6 +17,7 @@ from sentrio.node.engine.command import Command, legacy_range
 from sentrio.node.engine.session import GATE_SUBSCRIBED, Session
 from sentrio.node.engine.tracker import TRACK_NOTHING, TRACK_PREFIXES, TrackingClient
 from sentrio.node.keyspace.database import Database
+from sentrio.node.keyspace.keyspace import STAGED_PREFIX
 from sentrio.node.keyspace.observer import KeyspaceObserver
 from sentrio.node.services.tracking.tracked_keys import TrackedKeys
 from sentrio.node.services.tracking.tracked_prefixes import Prefix, TrackedPrefixes
@@ -107,7 +108,7 @@ class Invalidations(KeyspaceObserver):
 
     def key_changed(self, db: Database, key: bytes) -> None:
         """Invalidate a key for its readers, and queue it for the matching BCAST prefixes."""
-        if len(self.prefixes):
+        if len(self.prefixes) and not key.startswith(STAGED_PREFIX):
             writer = self._engine.gated
             first = self.prefixes.note(key, None if writer is None else writer.tracker)
             if first is not None:

@@ -1,0 +1,86 @@
+"""Keeps routers' subscribers from missing messages when the slot of a shard channel moves.
+
+The source ends such subscriptions when it has lost the slot, and the routers renew them at the
+target. A message that the target published in between would reach nobody. So the source counts
+the subscriptions when its pause begins, and accepts no further ones. The target continues that
+pause until as many have been renewed. Cluster clients are not awaited, since they need not return.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from sentrio.cluster.mode.migration.slot_pause import SlotPause
+from sentrio.node.engine.proxies import serves_router
+from sentrio.node.protocol.slots import key_slot
+
+if TYPE_CHECKING:
+    from sentrio.cluster.machine.slot_moves import SlotMove
+    from sentrio.cluster.mode.routing import Redirector
+    from sentrio.node.engine.engine import Engine
+    from sentrio.node.services.pubsub import PubSub
+
+# The word in ``CAPA subscribers <count>``, which a target that does not know it ignores.
+SUBSCRIBERS: Final = "subscribers"
+# The wait ends if none has been renewed for this long, because subscribers may have left.
+MAX_SILENCE_NS: Final = 500_000_000
+MAX_WAIT_NS: Final = 3_000_000_000
+
+
+def count_subscriptions(pubsub: PubSub, slots: int) -> int:
+    """Return how many subscriptions routers have to the shard channels of these slots, as bits."""
+    return sum(
+        sum(map(serves_router, sessions))
+        for channel, sessions in pubsub.shard_channels.items()
+        if slots >> key_slot(channel) & 1
+    )
+
+
+class _Arrival:
+    """Slots, as bits, that wait for ``missing`` subscriptions. The times are monotonic."""
+
+    def __init__(self, slots: int, missing: int, now_ns: int) -> None:
+        self.slots = slots
+        self.missing = missing
+        self.began_ns = self.renewed_ns = now_ns
+
+    def is_waiting(self, now_ns: int) -> bool:
+        is_late = now_ns - self.renewed_ns > MAX_SILENCE_NS or now_ns - self.began_ns > MAX_WAIT_NS
+        return self.missing > 0 and not is_late
+
+
+class AwaitedSubscribers:
+    """Postpones writes to the slots that have just arrived, while subscriptions are missing."""
+
+    def __init__(self, engine: Engine, redirector: Redirector) -> None:
+        self._engine = engine
+        self._pause = SlotPause(engine, redirector, holds_subscriptions=False)
+        self._arrivals: list[_Arrival] = []
+
+    @property
+    def slots(self) -> int:
+        """The slots that wait, as bits."""
+        return self._pause.slots
+
+    def begin(self, move: SlotMove) -> None:
+        """Wait for the subscribers of an import that has succeeded."""
+        now_ns = self._engine.clock.monotonic_ns()
+        self._arrivals.append(_Arrival(move.slots, move.subscribers, now_ns))
+        self.review(now_ns)
+
+    def note_renewal(self, slot: int) -> None:
+        """Note that a router has renewed one subscription that a former owner has ended."""
+        now_ns = self._engine.ended_ns
+        for arrival in self._arrivals:
+            if arrival.slots >> slot & 1:
+                arrival.missing -= 1
+                arrival.renewed_ns = now_ns
+        self.review(now_ns)
+
+    def review(self, now_ns: int) -> None:
+        """Resume the writes to the slots that no longer wait."""
+        self._arrivals = [each for each in self._arrivals if each.is_waiting(now_ns)]
+        slots = 0
+        for arrival in self._arrivals:
+            slots |= arrival.slots
+        self._pause.set(slots)

@@ -1,0 +1,50 @@
+"""Checks that the masters' replies to DBSIZE, KEYS, RANDOMKEY or INFO cover each slot once.
+
+Each master says which slots its reply covers, and which it leaves to others
+(`cluster/mode/commands/coverage.py`). If a slot has changed its owner between two replies, either
+two masters cover it, or all leave it to others. The latter also happens if a master was not asked.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.cluster.router.encoded import read_items, read_text
+from sentrio.cluster.router.upstream.request import Request, RequestGroup
+from sentrio.node.acl.selector import KEY_REPORTS
+from sentrio.node.engine.command import Command
+from sentrio.node.protocol.replies import ERROR
+
+QUESTION: Final = [b"CLUSTER", b"COVERAGE"]
+KEYSPACE_SECTIONS: Final = (b"keyspace", b"default", b"all", b"everything")
+
+
+class Coverage:
+    """The parts of one attempt of a broadcast. One that reports no keys is always exact."""
+
+    def __init__(self, command: Command, argv: list[bytes]) -> None:
+        self._is_needed = command.name in KEY_REPORTS
+        if command.name == b"info" and len(argv) > 1:
+            self._is_needed = any(word.lower() in KEYSPACE_SECTIONS for word in argv[1:])
+        self._groups: list[RequestGroup] = []
+
+    def add(self, request: Request) -> None:
+        """Let a part that has not been sent yet ask its master."""
+        if self._is_needed:
+            request.group = RequestGroup([QUESTION, request.argv], False, is_lenient=True)
+            request.is_retryable = True
+            self._groups.append(request.group)
+
+    def is_exact(self) -> bool:
+        """Return False if the replies show that a slot is covered twice or not at all."""
+        covered, left_by_all = 0, -1
+        for group in self._groups:
+            if not group.replies or group.replies[0][0] == ERROR:
+                return True  # the master has been skipped, or does not answer the question
+            own, left = read_items(group.replies[0])
+            slots = int.from_bytes(read_text(own), "little")
+            if covered & slots:
+                return False
+            covered |= slots
+            left_by_all &= int.from_bytes(read_text(left), "little")
+        return left_by_all <= 0

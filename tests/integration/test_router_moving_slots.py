@@ -1,0 +1,80 @@
+"""Plain clients of a router, while a slot keeps moving atomically between real processes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from sentrio.node.protocol.slots import key_slot
+from sentrio.testing import Cluster
+from tests.clusters import OURS, make_cluster
+from tests.wire import Client, call
+
+SLOT = key_slot(b"t")
+# So many that the reply to KEYS comes in chunks.
+KEYS = [b"{t}%d" % n for n in range(500)] + [b"%040d" % n for n in range(6_000)]
+MOVES = 8
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    with make_cluster([OURS] * 2) as formed:
+        formed.form(2)
+        call(formed.router, "MSET", *(word for key in KEYS for word in (key, 1)))
+        call(formed.router, "CONFIG", "SET", "slow-read-threshold", 0)
+        yield formed
+
+
+def move_to_and_fro(cluster: Cluster) -> None:
+    for _ in range(MOVES):
+        source = cluster.owner_of(SLOT)
+        (target,) = (node for node in cluster.nodes if node is not source)
+        call(source, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", target.id)
+        cluster.wait_until(lambda target=target: cluster.owner_of(SLOT) is target, "the move")
+        cluster.wait_for_agreement()
+
+
+def repeat_during_moves(cluster: Cluster, act: Callable[[], None]) -> None:
+    with ThreadPoolExecutor(1) as executor:
+        moves = executor.submit(move_to_and_fro, cluster)
+        while not moves.done():
+            act()
+        moves.result()
+
+
+@pytest.mark.parametrize("name", ["DBSIZE", "INFO", pytest.param("KEYS", marks=pytest.mark.long)])
+def test_each_key_is_counted_once(cluster: Cluster, name: str) -> None:
+    def check() -> None:
+        if name == "DBSIZE":
+            assert client("DBSIZE") == len(KEYS)
+        elif name == "INFO":
+            assert f"db0:keys={len(KEYS)}," in repr(client("INFO", "keyspace"))
+        else:
+            keys = client("KEYS", "*")
+            assert isinstance(keys, list)
+            assert sorted(keys, key=repr) == sorted(KEYS, key=repr)
+
+    with Client(cluster.router) as client:
+        repeat_during_moves(cluster, check)
+
+
+def test_a_slow_read_is_answered_although_the_nodes_do_not_report_their_slots(
+    cluster: Cluster,
+) -> None:
+    rules = "on", ">secret", "+keys", "-cluster|coverage"
+    call(cluster.router, "ACL", "SETUSER", "lister", *rules)
+    with Client(cluster.router) as client:
+        client("AUTH", "lister", "secret")
+        assert client("KEYS", "{t}7") == [b"{t}7"]
+
+
+def test_a_subscriber_of_a_shard_channel_gets_every_message(cluster: Cluster) -> None:
+    def publish() -> None:
+        assert publisher("SPUBLISH", "t", "hello") == 1
+        assert subscriber.read() == [b"smessage", b"t", b"hello"]
+
+    with Client(cluster.router) as publisher, Client(cluster.router) as subscriber:
+        subscriber("SSUBSCRIBE", "t")
+        repeat_during_moves(cluster, publish)
