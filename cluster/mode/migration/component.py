@@ -8,12 +8,18 @@ commands like those of a master, and the first error fails the move.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.machine.slot_moves import FLUSHED, MigrationDriver, SlotMove, SlotMoves
+from sentrio.cluster.machine.slot_moves import (
+    FLUSHED,
+    SUCCESS,
+    MigrationDriver,
+    SlotMove,
+    SlotMoves,
+)
 from sentrio.cluster.machine.state import ClusterNode
 from sentrio.cluster.mode.migration.dialer import MigrationDialer, Rejected
 from sentrio.cluster.mode.migration.grant_guard import GrantGuard
@@ -21,7 +27,12 @@ from sentrio.cluster.mode.migration.import_requests import ImportRequests
 from sentrio.cluster.mode.migration.slot_log import SlotLog
 from sentrio.cluster.mode.migration.slot_pause import SlotPause
 from sentrio.cluster.mode.migration.slot_snapshot import SlotSnapshot
-from sentrio.node.engine.component import Component
+from sentrio.cluster.mode.migration.subscribers import (
+    SUBSCRIBERS,
+    AwaitedSubscribers,
+    count_subscriptions,
+)
+from sentrio.cluster.mode.tasks import TaskComponent
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import (
     CLASS_REPLICA,
@@ -34,8 +45,7 @@ from sentrio.node.engine.session import (
     Session,
 )
 from sentrio.node.keyspace.key_index import KeyIndex
-from sentrio.node.migration.migration import Migration
-from sentrio.node.persistence.child import KIND_SLOTS, ChildExit, ForkChild
+from sentrio.node.persistence.child import KIND_SLOTS, ChildExit
 from sentrio.node.protocol.resp import Error, encode_request
 from sentrio.node.protocol.slots import iterate_slots, key_slot
 from sentrio.node.replication.feed import UNLIMITED
@@ -46,6 +56,7 @@ from sentrio.node.system.files import explain
 
 if TYPE_CHECKING:
     from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.node.composition import NodeComponents
     from sentrio.node.server.server import Server
 
 # Poll interval for the child's exit, after its output has ended.
@@ -75,12 +86,10 @@ class Export:
         self.held_size = 0
 
 
-class SlotMigration(Component, MigrationDriver):
+class SlotMigration(TaskComponent, MigrationDriver):
     """Drives the slot moves of the state machine: connections, snapshots and pauses."""
 
-    def __init__(
-        self, server: Server, cluster: ClusterMode, child: ForkChild, migrate: Migration
-    ) -> None:
+    def __init__(self, server: Server, cluster: ClusterMode, node: NodeComponents) -> None:
         super().__init__(server.engine)
         self._server = server
         self._hub = server.hub
@@ -88,13 +97,14 @@ class SlotMigration(Component, MigrationDriver):
         self._log = server.log
         self._cluster = cluster
         self._redirector = cluster.redirector
-        self._child = child
-        self._migrate = migrate
-        self._pause = SlotPause(self.engine, cluster.redirector)
+        self._child = node.child
+        self._migrate = node.migration
+        self._pubsub = node.pubsub
+        self._pause = SlotPause(self.engine, cluster.redirector, holds_subscriptions=True)
+        self.subscribers = AwaitedSubscribers(self.engine, cluster.redirector)
         self._grants = GrantGuard(self.engine, cluster.redirector)
         self._dialer = MigrationDialer(server, cluster)
-        self.requests = ImportRequests(self.engine, self._dialer)
-        self._nursery: trio.Nursery | None = None
+        self.requests = ImportRequests(self, self._dialer)
         self._exports: dict[SlotMove, Export] = {}
         self._waiting: list[SlotMove] = []  # exports that need a child
         self._senders: dict[int, SlotMove] = {}  # moves by the session ID of the other side
@@ -102,33 +112,19 @@ class SlotMigration(Component, MigrationDriver):
         self._indexes: dict[SlotMove, list[KeyIndex | None]] = {}
         self._was_loading = True
         self.exported_bytes = 0
+        cluster.redirector.is_granted = self._is_granted
         self.engine.observers.import_errors.append(self._fail_import)
 
     @property
     def _moves(self) -> SlotMoves:
         return self._cluster.machine.slot_moves
 
-    async def run(self) -> None:
-        try:
-            async with trio.open_nursery() as nursery:
-                self._nursery = self.requests.nursery = nursery
-                await trio.sleep_forever()
-        finally:
-            self._nursery = None
-
-    def _spawn(self, work: Callable[..., Awaitable[None]], *arguments: object) -> None:
-        """Start a task, unless the server is stopping.
-
-        A stopping server closes all connections, which ends the moves anyway.
-        """
-        if self._nursery is not None:
-            self._nursery.start_soon(work, *arguments)
-
     def tick(self, now_ns: int) -> None:
         if self._server.loading and not self._was_loading:
             self._indexes.clear()  # a full resync replaces the data, even an empty dataset
         self._was_loading = self._server.loading
         self.keep_alive(now_ns)
+        self.subscribers.review(now_ns)
         self._start_snapshot()
         if not self._exports:
             self._hub.barriers.remove(BARRIER_SLOT_MIGRATION)
@@ -142,7 +138,7 @@ class SlotMigration(Component, MigrationDriver):
             )
 
     def idle_time(self) -> float:
-        return 0.0 if self._moves.any_in_progress else 1.0
+        return 0.0 if self._moves.any_in_progress or self.subscribers.slots else 1.0
 
     # Connections.
 
@@ -162,7 +158,7 @@ class SlotMigration(Component, MigrationDriver):
         self._update_priority()
 
     def connect(self, move: SlotMove, target: ClusterNode) -> None:
-        self._spawn(self._connect, move, target)
+        self.spawn(self._connect, move, target)
 
     async def _connect(self, move: SlotMove, target: ClusterNode) -> None:
         """Ask the target to import the slots. Then let the hub serve the connection."""
@@ -232,6 +228,8 @@ class SlotMigration(Component, MigrationDriver):
         export = self._exports.get(move)
         if export is not None:
             self._flush(export)
+            if words == ("PAUSED",) and (count := count_subscriptions(self._pubsub, move.slots)):
+                export.replica.push(encode_message(("CAPA", SUBSCRIBERS, str(count))))
             export.replica.push(wire)
             return
         for number, other in self._senders.items():
@@ -241,7 +239,7 @@ class SlotMigration(Component, MigrationDriver):
     # The source: the keys, and their changes.
 
     def begin_snapshot(self, move: SlotMove) -> None:
-        self._spawn(self._start_soon, self._exports[move])
+        self.spawn(self._start_soon, self._exports[move])
 
     async def _start_soon(self, export: Export) -> None:
         """Count the keys, and fork. Both take a while, so clients are served in between."""
@@ -278,7 +276,7 @@ class SlotMigration(Component, MigrationDriver):
         stream.replicas.append(export.replica)
         export.replica.session.on_drained = stream.notify_drained
         self._moves.snapshot_begun(move)
-        self._spawn(self._relay, export)
+        self.spawn(self._relay, export)
 
     async def _relay(self, export: Export) -> None:
         """Send what the child writes, then let the changes follow."""
@@ -346,7 +344,7 @@ class SlotMigration(Component, MigrationDriver):
     def is_caught_up(self, move: SlotMove) -> bool:
         export = self._exports[move]
         limit = self._config.integer("slot-migration-max-failover-repl-bytes")
-        if export.held or self._is_changing(move.slots):
+        if export.held or self._is_changing(move.slots) or move.slots & self.subscribers.slots:
             return False
         self._flush(export)
         return limit < 0 or export.held_size + export.replica.unsent <= limit
@@ -376,6 +374,9 @@ class SlotMigration(Component, MigrationDriver):
     def leaving(self) -> int:
         """The slots, as bits, that their target may have taken over by now."""
         return self._pause.slots | self._grants.granted
+
+    def _is_granted(self, slot: int) -> bool:
+        return bool(self.leaving and self._moves.granted >> slot & 1)
 
     def copied_on_write(self, move: SlotMove) -> int:
         """Return how many bytes of memory the move's child has copied."""
@@ -425,7 +426,7 @@ class SlotMigration(Component, MigrationDriver):
         return not left
 
     def prepare(self, move: SlotMove) -> None:
-        self._spawn(self._prepare, move)
+        self.spawn(self._prepare, move)
 
     async def _prepare(self, move: SlotMove) -> None:
         try:
@@ -442,6 +443,8 @@ class SlotMigration(Component, MigrationDriver):
     def unhide_keys(self, move: SlotMove) -> None:
         self._cluster.hidden_slots.discard(move.slots)
         self._indexes.pop(move, None)
+        if move.state == SUCCESS:
+            self.subscribers.begin(move)
         if self.engine.blocking.postponed:
             self.engine.blocking.resume_postponed()  # perhaps another attempt
 
@@ -458,7 +461,7 @@ class SlotMigration(Component, MigrationDriver):
         self.engine.command_log.append([(0, argv)])
 
     def discard(self, move: SlotMove) -> None:
-        self._spawn(self._discard, move)
+        self.spawn(self._discard, move)
 
     async def _discard(self, move: SlotMove) -> None:
         hidden_slots = self._cluster.hidden_slots

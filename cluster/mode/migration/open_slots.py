@@ -17,11 +17,12 @@ from sentrio.cluster.machine.open_slots import Obstacle, Step, choose_step, find
 from sentrio.cluster.machine.transactions.locks import WHOLE_SHARD, Locks
 from sentrio.cluster.mode.migration.dialer import MigrationDialer, Rejected
 from sentrio.cluster.mode.migration.other_databases import make_migrate
+from sentrio.cluster.mode.tasks import TaskComponent
 from sentrio.node.client.codec import Word, encode_requests
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.topology import NotClusterNodes, parse_view
-from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
-from sentrio.node.protocol.resp import Error, Reply
+from sentrio.node.engine.component import MAX_IDLE_SECONDS
+from sentrio.node.protocol.resp import Error, Reply, encode_error
 from sentrio.node.replication.sync.confirmation import await_commit
 from sentrio.node.server.waiting import wait_for_script
 
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
 RETRY_SECONDS: Final = 0.5
 
 
-class OpenSlots(Component):
+class OpenSlots(TaskComponent):
     """The migrating slots that transactions have asked for, and the tasks that finish them."""
 
     def __init__(self, server: Server, cluster: ClusterMode, migration: Migration) -> None:
@@ -44,20 +45,33 @@ class OpenSlots(Component):
         self._cluster = cluster
         self._migration = migration
         self._dialer = MigrationDialer(server, cluster)
-        self._nursery: trio.Nursery | None = None
         self._wanted_at_ns: dict[int, int] = {}  # when a transaction first asked for each slot
         self._busy_shards: set[str] = set()  # the targets that have a task, one each
         self._warnings: dict[int, str] = {}  # the last one about each wanted slot
         cluster.redirector.on_split.append(self._note_wanted)
 
-    def note_request(self, locks: Locks) -> None:
-        """Note the open slots that keep a transaction from taking these locks."""
+    def note_request(self, locks: Locks) -> bytes:
+        """Note the open slots that keep a transaction from taking these locks.
+
+        Return the encoded error that its client gets if this lasts, or b"" if there are none.
+        """
         migrating = self._cluster.state.migrating
-        slots = list(locks)
+        slots = [slot for slot in locks if slot in migrating]
         if WHOLE_SHARD in locks:
             slots += [slot for slot, target in migrating.items() if not target.slot_count]
         for slot in slots:
             self._note_wanted(slot)
+        return self._explain(slots[0]) if slots else b""
+
+    def _explain(self, slot: int) -> bytes:
+        target = self._cluster.state.migrating[slot]
+        reason = self._warnings.get(slot, "The migration has not ended within router-timeout")
+        text = (
+            f"CLUSTERDOWN Slot {slot} is open for a migration to node {target.name}, which may "
+            f"have some of its keys, so the request was not executed. {reason}. Start that node if "
+            "it is down, and run `sentrio cluster fix`."
+        )
+        return encode_error(text.encode())
 
     def _note_wanted(self, slot: int) -> None:
         if slot in self._cluster.state.migrating and slot not in self._wanted_at_ns:
@@ -65,7 +79,7 @@ class OpenSlots(Component):
             self._server.end_idling()
 
     def tick(self, now_ns: int) -> None:
-        if not self._wanted_at_ns or self._nursery is None:
+        if not self._wanted_at_ns:
             return
         migrating = self._cluster.state.migrating
         timeout_ns = self.engine.config.integer("cluster-open-slot-timeout") * 1_000_000
@@ -77,18 +91,11 @@ class OpenSlots(Component):
             elif now_ns - wanted_at_ns >= timeout_ns:
                 due.setdefault(migrating[slot].shard, []).append(slot)
         for shard in sorted(due.keys() - self._busy_shards):
-            self._busy_shards.add(shard)
-            self._nursery.start_soon(self._finish_all, shard, due[shard])
+            if self.spawn(self._finish_all, shard, due[shard]):
+                self._busy_shards.add(shard)
 
     def idle_time(self) -> float:
         return 0.0 if self._wanted_at_ns else MAX_IDLE_SECONDS
-
-    async def run(self) -> None:
-        try:
-            async with trio.open_nursery() as self._nursery:
-                await trio.sleep_forever()
-        finally:
-            self._nursery = None
 
     async def _finish_all(self, shard: str, slots: list[int]) -> None:
         for slot in slots:

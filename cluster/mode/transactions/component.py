@@ -12,6 +12,7 @@ from sentrio.cluster.machine.transactions.messages import (
     GRANTED,
     IS_ELSEWHERE,
     SLOT_COUNT,
+    UNAVAILABLE,
     TransactionRequest,
     TransferFailed,
     encode_response,
@@ -22,11 +23,12 @@ from sentrio.cluster.machine.transactions.participant import (
     TransactionPart,
 )
 from sentrio.cluster.mode.migration.dialer import MigrationDialer, Rejected
+from sentrio.cluster.mode.tasks import TaskComponent
 from sentrio.cluster.mode.transactions.expirations import Expirations
 from sentrio.cluster.mode.transactions.guard import LockGuard
 from sentrio.cluster.mode.transactions.workspace import LOG_NAME, Workspace
 from sentrio.node.composition import DATA_GROUPS, NodeComponents
-from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.engine.component import MAX_IDLE_SECONDS
 from sentrio.node.engine.guards import STAGE_ROUTE
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.keyspace.keyspace import STAGED_PREFIX
@@ -48,7 +50,7 @@ MAX_QUESTIONS: Final = 1_000  # in one request to another node
 QUESTION_TIMEOUT_SECONDS: Final = 1.0  # then the slot may have another owner
 
 
-class ShardTransactions(Component):
+class ShardTransactions(TaskComponent):
     """The ``participant`` of this node, and its state as a :class:`LoggedState`."""
 
     def __init__(self, server: Server, cluster: ClusterMode, node: NodeComponents) -> None:
@@ -67,7 +69,6 @@ class ShardTransactions(Component):
         self._ticked_at = 0  # when the last tick came, or the guarding began, in milliseconds
         self._stalled_at = 0  # when the last tick came that was late
         self._dialer = MigrationDialer(server, cluster)
-        self._nursery: trio.Nursery | None = None
         self._asked: set[ClusterNode] = set()  # nodes whose answers are outstanding
         self._last_warning = ""
         engine.keyspace.logged_states[LOG_NAME] = self
@@ -109,8 +110,11 @@ class ShardTransactions(Component):
 
     # Requests.
 
-    def receive(self, link: Session, request: TransactionRequest) -> bytes:
-        """Return the encoded reply to a coordinator's request. Raises ValueError or IndexError."""
+    def receive(self, link: Session, request: TransactionRequest, obstacle: bytes) -> bytes:
+        """Return the encoded reply to a coordinator's request. Raises ValueError or IndexError.
+
+        ``obstacle`` is the encoded error that explains why its locks are unavailable, or b"".
+        """
         if not self._is_guarding:
             self._start_guarding()
         self._workspace.use_link(link)
@@ -120,6 +124,8 @@ class ShardTransactions(Component):
             status = self.participant.receive(request, link.id, self._now(), replies)
         finally:
             self._may_be_committing = False
+        if status == UNAVAILABLE:
+            replies = [obstacle] if obstacle else []
         part = self.participant.parts.get(request.txid)
         time = 0
         if part is not None:
@@ -174,9 +180,11 @@ class ShardTransactions(Component):
     # Time.
 
     def tick(self, now_ns: int) -> None:
+        participant = self.participant
+        if participant.is_active and self.may_log():
+            self._workspace.transfers.delete_leftovers()
         if not self._is_guarding:
             return
-        participant = self.participant
         now = now_ns // 1_000_000
         # After a slow command, the coordinators only seem silent: their requests are still unread.
         if now - self._ticked_at > STALL_MS:
@@ -185,25 +193,12 @@ class ShardTransactions(Component):
         participant.tick(now)
         self._guard.tick()
         self._pass_locks_on()
-        transfers = self._workspace.transfers
-        if not participant.is_active:
-            transfers.leftovers = {}  # the new master deletes them
-        elif transfers.leftovers and self.may_log():
-            transfers.delete_leftovers()
-        has_work = participant.parts or participant.outcomes or transfers.leftovers
-        is_needed = participant.is_active and has_work
+        is_needed = participant.is_active and (participant.parts or participant.outcomes)
         if not is_needed and not self._guard.waiting:
             self._stop_guarding()
 
     def idle_time(self) -> float:
         return 0.0 if self._is_guarding else MAX_IDLE_SECONDS
-
-    async def run(self) -> None:
-        try:
-            async with trio.open_nursery() as self._nursery:
-                await trio.sleep_forever()
-        finally:
-            self._nursery = None
 
     # The participant's driver.
 
@@ -212,6 +207,7 @@ class ShardTransactions(Component):
         state = cluster.state
         moves = cluster.machine.slot_moves
         leaving = moves.leaving if moves.all else 0
+        leaving |= cluster.migration.subscribers.slots  # a step may publish
         shrinking = cluster.migration.list_shrinking_slots()
         for slot in locks:
             if slot == WHOLE_SHARD:
@@ -273,9 +269,8 @@ class ShardTransactions(Component):
             if owner is not None and owner not in self._asked:
                 by_owner.setdefault(owner, []).append((slot, txid))
         for owner, asked in by_owner.items():
-            if self._nursery is not None:
+            if self.spawn(self._ask, owner, asked[:MAX_QUESTIONS]):
                 self._asked.add(owner)
-                self._nursery.start_soon(self._ask, owner, asked[:MAX_QUESTIONS])
 
     async def _ask(self, node: ClusterNode, questions: list[tuple[int, bytes]]) -> None:
         words = [word for slot, txid in questions for word in (b"%d" % slot, txid)]
