@@ -218,8 +218,8 @@ class Router(Component):
             client.close_own_pool()
 
     def _start(self, task: Callable[[], Awaitable[None]]) -> None:
-        assert self._nursery is not None
-        self._nursery.start_soon(self._run_guarded, task)
+        if self._nursery is not None:
+            self._nursery.start_soon(self._run_guarded, task)
 
     async def _run_guarded(self, task: Callable[[], Awaitable[None]]) -> None:
         """Run a client's task. A bug in it must not end the server."""
@@ -243,15 +243,21 @@ class Router(Component):
         self._delayed.set()
 
     async def run(self) -> None:
-        async with trio.open_nursery() as self._nursery:
-            self._nursery.start_soon(self.discovery.run)
-            self._start(self._peers.run)
-            self._nursery.start_soon(self._identify_masters)
-            while True:
-                await self._delayed.wait()
-                self._delayed = trio.Event()
-                while self._retry():  # noqa: ASYNC110 as many as there are
-                    await trio.sleep(RETRY_DELAY_NS / 1e9)
+        try:
+            async with trio.open_nursery() as self._nursery:
+                self._nursery.start_soon(self.discovery.run)
+                self._start(self._peers.run)
+                self._nursery.start_soon(self._identify_masters)
+                await self._keep_retrying()
+        finally:
+            self._nursery = None  # the hub of a stopping server may still ask for tasks
+
+    async def _keep_retrying(self) -> None:
+        while True:
+            await self._delayed.wait()
+            self._delayed = trio.Event()
+            while self._retry():  # noqa: ASYNC110 as many as there are
+                await trio.sleep(RETRY_DELAY_NS / 1e9)
 
     async def _identify_masters(self) -> None:
         """Have masters that do not run Sentrio logged at the start, before a request meets them."""
@@ -264,5 +270,5 @@ class Router(Component):
         return self.dispatcher.release_due() or is_recovering
 
     def _connect(self, upstream: Upstream) -> None:
-        assert self._nursery is not None
-        self._nursery.start_soon(self._connector.open, upstream)
+        if self._nursery is not None:
+            self._nursery.start_soon(self._connector.open, upstream)

@@ -61,6 +61,33 @@ def test_calls_whose_replies_are_ignored_share_round_trips(count: int) -> None:
     play(scenario)
 
 
+def test_a_call_with_two_keys_in_one_slot_takes_one_round_trip() -> None:
+    script = "redis.call('SET', KEYS[2], redis.call('RPOPLPUSH', KEYS[1], KEYS[1]))"
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.call("RPUSH", "{b}jobs", *range(9))
+        for _ in range(3):  # the router learns that it cannot predict the element
+            before = count_requests(scene)
+            await client.call("EVAL", script, 2, "{b}jobs", "{a}last")
+        assert count_requests(scene) - before == 2  # the other one takes the locks
+        assert await client.call("GET", "{a}last") == b"6"
+
+    play(scenario)
+
+
+def test_the_scripts_of_a_batch_fetch_their_text_once() -> None:
+    script = "redis.call('INCR', KEYS[2]) --" + "." * 50_000
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        digest = await client.call("SCRIPT", "LOAD", script)
+        await client.call("CONFIG", "RESETSTAT")
+        await client.pipeline([("EVALSHA", digest, 2, "{b}", "{a}")] * 12)
+        info = parse_info(await scene.cluster.call(scene.master, "INFO", "stats"))
+        assert int(info["total_net_output_bytes"]) < 4 * len(script)
+
+    play(scenario)
+
+
 def test_a_script_that_has_read_much_still_shares_round_trips() -> None:
     """Laravel reads all due jobs, and makes a call for each while it holds the queue's lock."""
     script = "redis.call('GET', '{b}due')" + LOG_JOB

@@ -196,7 +196,7 @@ class Execution(ABC):
     is_shared      it has the plans of several requests, so a refused step fails them all
     may_offload    each plan is that of a single read, whose steps may be slow
     turns          checks the order of the steps while several plans are interleaved
-    sources        the replies to the CHECK of scripts, by their first two words
+    sources        the replies to the CHECK of scripts, by their first two words; None: awaited
     passed_pops    the pops whose keys before the last are missing, each with its context's words
     lookaheads     for the latest moves between lists, by the same words
     staged_values  counts the large values that have been sent to their destinations
@@ -217,7 +217,7 @@ class Execution(ABC):
         self.is_shared = False
         self.may_offload = False
         self.turns: Turns | None = None
-        self.sources: dict[tuple[bytes, bytes], tuple[bytes, int]] = {}
+        self.sources: dict[tuple[bytes, bytes], tuple[bytes, int] | None] = {}
         self.passed_pops: list[list[bytes]] = []
         self.lookaheads: dict[tuple[bytes, ...], Lookahead] = {}
         self.staged_values = 0

@@ -40,7 +40,7 @@ from sentrio.cluster.router.planning.script_runner import (
 from sentrio.cluster.router.planning.speculation import CallSite, Mispredicted, SiteKey, Speculation
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.node.engine.arguments import script_key_count
-from sentrio.node.engine.command import PUBSUB, READONLY, WRITE, Command
+from sentrio.node.engine.command import MODULE, PUBSUB, READONLY, WRITE, Command
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import ReplyError, encode_error
@@ -157,12 +157,9 @@ class ScriptPlans:
         try:
             if not is_function and (len(argv[1]) == DIGEST_BYTES or b"sha" not in command.name):
                 script_key_count(argv)  # its error precedes those about the script
-            source = execution.sources.get((command.name, argv[1]))
-            if source is None:
-                source = yield from self._check(
-                    execution, command, argv[: 3 + len(positions)], slot
-                )
-                execution.sources[command.name, argv[1]] = source
+            source = yield from self._find_source(
+                execution, command, argv[: 3 + len(positions)], slot
+            )
             count = script_key_count(argv, b"ERR Bad number of keys provided")
         except ReplyError as error:
             return reply_with(encode_error(error.text))
@@ -205,6 +202,18 @@ class ScriptPlans:
             del self._running[runner]
             if len(self._idle) < MAX_IDLE_RUNNERS:
                 self._idle.append(runner)
+
+    def _find_source(
+        self, execution: Execution, command: Command, argv: list[bytes], slot: int
+    ) -> Generator[Round, None, tuple[bytes, int]]:
+        """Return what :meth:`_check` does. The plans of a batch ask only once for each script."""
+        name, sources = (command.name, argv[1]), execution.sources
+        if name in sources and sources[name] is None:
+            yield from execution.run([])  # for the reply to an interleaved plan
+        source = sources.setdefault(name, None)
+        if source is None:
+            source = sources[name] = yield from self._check(execution, command, argv, slot)
+        return source
 
     def _check(
         self, execution: Execution, command: Command, argv: list[bytes], slot: int
@@ -346,7 +355,7 @@ class ScriptPlans:
     ) -> Generator[Round, None, bytes]:
         """Return the reply to a script's command, whose keys are at ``positions``."""
         foreseen = b""
-        if len(positions) != 1 and not command.flags & PUBSUB:
+        if _may_take_several_steps(command, argv, positions):
             foreseen = yield from _check_call(execution, command, argv, positions)
             if command.name in FLUSHES and foreseen[0] == ERROR:
                 return foreseen
@@ -358,6 +367,15 @@ class ScriptPlans:
                 step.reply = foreseen
         yield from execution.run_awaited()
         return finish()
+
+
+def _may_take_several_steps(command: Command, argv: list[bytes], positions: list[int]) -> bool:
+    """Return whether a node may refuse a part of a call after another part has been executed."""
+    if len(positions) == 1 or command.flags & PUBSUB:
+        return False
+    if command.flags & MODULE or command.name in (b"sort", b"migrate"):
+        return True
+    return len({key_slot(argv[at]) for at in positions}) != 1
 
 
 def _is_first_write(execution: Execution, command: Command) -> bool:
