@@ -44,6 +44,7 @@ def install_mode(server: Server, node: NodeComponents) -> list[Component]:
     engine.cluster = NodeView(cluster, messages)
     BusDebugging(node.debugging, cluster)
     redirector = cluster.redirector
+    redirector.is_wanted_elsewhere = cluster.machine.forwarder.is_wanted
 
     def configure() -> None:
         redirector.endpoint = ENDPOINTS[config.text("cluster-preferred-endpoint-type")]

@@ -72,6 +72,7 @@ class Redirector:
         "on_split",
         "exports",
         "has_locks",
+        "is_wanted_elsewhere",
         "is_granted",
         "_engine",
         "_keyspace",
@@ -91,6 +92,7 @@ class Redirector:
         self.on_split: list[Callable[[int], None]] = []
         self.exports: list[int] = []  # the slots, as bits, of each atomic migration to another node
         self.has_locks: Callable[[], bool] = bool  # whether any transaction holds a lock here
+        self.is_wanted_elsewhere: Callable[[bytes], bool] = bool  # a channel, by other nodes
         # Whether the target of an atomic migration may have taken a slot by now.
         self.is_granted: Callable[[int], bool] = lambda _: False
         self._engine = engine
@@ -129,6 +131,8 @@ class Redirector:
         if kind == NO_KEYS:
             if self.state.awaits_replicas and command.flags & (READONLY | WRITE):
                 return None if session.from_master else DOWN
+            if self._engine.tentative.is_open and self._may_be_overtaken(command, argv):
+                return DISTRIBUTED
             return None
         if kind == TRANSACTION:
             return (
@@ -207,6 +211,15 @@ class Redirector:
                 return self.serves_all_keys()
         return True
 
+    def _may_be_overtaken(self, command: Command, argv: list[bytes]) -> bool:
+        """Return whether a router's later messages could reach subscribers before this request's.
+
+        Routers publish at the owner of slot 0. From here, a message would take the cluster bus.
+        """
+        if command.name != b"publish" or self.state.owners[0] is self.state.myself:
+            return False
+        return self.is_wanted_elsewhere(argv[1])
+
     def _is_queue_settled(self, session: Session, queue: list[QueuedCommand]) -> bool:
         """Return whether this node serves all keys of a transaction without conditions."""
         first = -1
@@ -245,6 +258,8 @@ class Redirector:
                 if self._find_kind(queued.command) == PATTERNS:
                     if not self._has_patterns(queued.argv):
                         return self.refuse(session, command, DISTRIBUTED)
+                elif self._may_be_overtaken(queued.command, queued.argv):
+                    return self.refuse(session, command, DISTRIBUTED)
         if self._is_queue_settled(session, transaction.queue):
             return None
         requests = [(queued.command, queued.argv) for queued in transaction.queue]

@@ -167,7 +167,12 @@ class Planner:
         if command.name == b"select":
             return self._select(execution, command, argv)
         is_global = command.name in FLUSHES or command.name in LISTINGS
-        slots = [key_slot(argv[1]) if command.name == b"spublish" else execution.find_any_slot()]
+        if command.name == b"publish":
+            slots = [execution.home_slot]  # where the client's other messages go, so none overtakes
+        elif command.name == b"spublish":
+            slots = [key_slot(argv[1])]
+        else:
+            slots = [execution.find_any_slot()]
         merge: Merge = take_first
         if is_global or self._broadcasts.is_broadcast(command):
             parts, merge = self._broadcasts.fan_out(command, argv)

@@ -199,6 +199,8 @@ class TransactionRouter:
                     return MULTI_SLOT  # a rollback at the node would end the watches
             if slot != NO_SLOT:
                 slots.append(slot)
+            elif client.watched and command.name == b"publish":
+                slots.append(client.home_slot)  # another node's refusal would end the watches
         for slot in slots:
             if dispatcher.owners[slot] is not dispatcher.owners[slots[0]]:
                 return MULTI_SLOT
