@@ -238,12 +238,12 @@ def test_publish_through_a_router_counts_the_subscribers_of_all_nodes(play: Play
 
 
 def test_a_client_s_messages_keep_their_order_whichever_shard_runs_them(play: Play) -> None:
-    script = "redis.call('PUBLISH', 'news', ARGV[1])"
-    kinds: list[Callable[[str, int], list[list[Word]]]] = [
-        lambda key, text: [["EVAL", script, 1, key, text]],
-        lambda key, text: [["EVAL", script, 2, key, "{a}", text]],
-        lambda key, text: [["MULTI"], ["DEL", key], ["PUBLISH", "news", text], ["EXEC"]],
-        lambda key, text: [["WATCH", key], ["MULTI"], ["PUBLISH", "news", text], ["EXEC"]],
+    script = "redis.call('PUBLISH', 'news', 1)"
+    requests: list[list[list[Word]]] = [
+        [["EVAL", script, 1, "{a}"]],
+        [["EVAL", script, 2, "{a}", "{b}"]],
+        [["MULTI"], ["DEL", "{a}"], ["PUBLISH", "news", 1], ["EXEC"]],
+        [["WATCH", "{a}"], ["MULTI"], ["PUBLISH", "news", 1], ["EXEC"]],
     ]
 
     async def scenario(scene: Scene) -> None:
@@ -251,10 +251,11 @@ def test_a_client_s_messages_keep_their_order_whichever_shard_runs_them(play: Pl
         await trio.sleep(4)  # a link that a MEET has opened is identified by its next ping
         subscriber = await scene.subscribe(router, "SUBSCRIBE", "news")
         publisher = scene.connect(router)
-        for make in kinds * 5:
-            for key in ("{a}", "{b}"):
-                await publisher.pipeline([*make(key, 1), ["PUBLISH", "news", 2]])
-                assert [(await subscriber.read())[-1] for _ in range(2)] == [b"1", b"2"]
+        for first in requests:
+            scene.cluster.platform.cut([scene.other_master.host], [scene.master.host])  # the bus
+            await publisher.pipeline([*first, ["PUBLISH", "news", 2]])
+            scene.cluster.platform.heal()
+            assert [(await subscriber.read())[-1] for _ in range(2)] == [b"1", b"2"]
 
     play(scenario)
 
