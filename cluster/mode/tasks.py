@@ -21,11 +21,11 @@ class TaskComponent(Component):
         self._nursery: trio.Nursery | None = None
 
     async def run(self) -> None:
-        try:
-            async with trio.open_nursery() as self._nursery:
+        async with trio.open_nursery() as self._nursery:
+            try:
                 await trio.sleep_forever()
-        finally:
-            self._nursery = None
+            finally:
+                self._nursery = None  # before it closes, since the hub may still ask for tasks
 
     def spawn(self, work: Callable[..., Awaitable[None]], *arguments: object) -> bool:
         """Start a task. Return False instead if the server has not started yet, or is stopping."""

@@ -243,14 +243,14 @@ class Router(Component):
         self._delayed.set()
 
     async def run(self) -> None:
-        try:
-            async with trio.open_nursery() as self._nursery:
-                self._nursery.start_soon(self.discovery.run)
-                self._start(self._peers.run)
-                self._nursery.start_soon(self._identify_masters)
+        async with trio.open_nursery() as self._nursery:
+            self._nursery.start_soon(self.discovery.run)
+            self._start(self._peers.run)
+            self._nursery.start_soon(self._identify_masters)
+            try:
                 await self._keep_retrying()
-        finally:
-            self._nursery = None  # the hub of a stopping server may still ask for tasks
+            finally:
+                self._nursery = None  # before it closes, since the hub may still ask for tasks
 
     async def _keep_retrying(self) -> None:
         while True:
