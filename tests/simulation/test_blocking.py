@@ -329,6 +329,20 @@ def test_a_frozen_router_delays_an_element_only_briefly() -> None:
     play_with_workers(scenario)
 
 
+@pytest.mark.parametrize("timeout", [0.0001, 0.02])
+def test_a_pop_does_not_time_out_beside_an_element_that_is_left_to_another_router(
+    timeout: float,
+) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        other = await start_other_router(scene)
+        await workers.add(POP, 1, other)
+        other.freeze(True)
+        await client.call(*PUSH.split())
+        assert await client.call("BRPOP", "{a}urgent", "{b}jobs", timeout) == [b"{b}jobs", b"job"]
+
+    play_with_workers(scenario)
+
+
 def test_clients_keep_their_places_through_a_failover() -> None:
     async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
         await workers.add(POP, 3)

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 GROUP: Final = Group("cluster")
 
 MAX_ENTRY_AGE_NS: Final = 3_000_000_000  # a router repeats its readings once a second
-# For this long after two connections have used the command, routers must remove their entries.
+# For this long after two connections have used the command, it replies with ranks instead of null.
 SHARED_USE_NS: Final = 600_000_000_000
 
 QueueName = tuple[int, bytes, bytes]

@@ -92,7 +92,8 @@ class KeyQueue:
     - ``members``: in the order of their serials, each with the least offer that serves it.
     - ``is_current``: the last reading has arrived, and the key is not known to have changed since.
     - ``is_wrong_type``: that reading has found a value of another type.
-    - ``covered``: the serial of the last command that had arrived when that reading was sent.
+    - ``covered``: the serial of the last command that had arrived when that reading was sent. A
+      reading that leaves elements to other routers does not count.
     - ``version``: increases whenever the key may have changed.
     - ``read_ns``: when the last reading was sent, in monotonic nanoseconds.
     """
@@ -114,7 +115,7 @@ class KeyQueue:
         # reading arrives, because the attempt may have taken what an earlier one has counted.
         self._offer = 0
         self._earlier_routers = 0  # those with a client that has waited longer than all members
-        self._has_entry = False  # other routers may be waiting for the node to forget this queue
+        self._has_entry = False  # the node ranks this queue, and must be told when it ends
         self._claimed = 0  # the demand of the woken members whose attempts have not ended
         self._futile_version = -1  # at which an attempt has found nothing, despite the offer
         self._last_wire = b""
@@ -274,7 +275,8 @@ class KeyQueue:
         self._last_wire = wire
         self._offer = 0 if self._is_outdated else offer
         self.is_wrong_type = wire.startswith(WRONG_TYPE)
-        self.covered = self._reading_serial
+        if not (offer and self._earlier_routers):  # their clients may never take the elements
+            self.covered = self._reading_serial
         self.is_current = not (self._must_read or self._is_outdated)
         if self._is_outdated:
             self._notified_next += [member for member in notified if member in self.members]

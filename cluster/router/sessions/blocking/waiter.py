@@ -339,6 +339,8 @@ class Waiter(QueueMember):
 
     def note_reading(self, queue: KeyQueue) -> None:
         self._missing_readings -= 1
+        if self.is_idle and self._is_expired:
+            queue.stop_deferring()  # null would be wrong if the other routers are frozen
         if self.is_idle and queue.is_wrong_type and not self._is_expired:
             queue.wake(self)
         elif self.is_idle and self._is_expired and not self._missing_readings:
