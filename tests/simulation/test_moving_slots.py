@@ -229,6 +229,7 @@ def test_a_message_waits_for_a_late_subscriber_although_a_new_one_has_come(way: 
         await move(scene.cluster)
         with scene.connect(target) as newcomer, scene.connect() as publisher:
             await newcomer.call("CLIENT", "SETNAME", "sentrio-router")
+            await newcomer.call("CLUSTER", "RESUBSCRIBED", CHANNEL)  # which is not true
             await newcomer.call("SSUBSCRIBE", CHANNEL)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(publisher.pipeline, PUBLICATIONS[way](1))

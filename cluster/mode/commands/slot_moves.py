@@ -26,7 +26,7 @@ from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import GATE_IMPORT, Session
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Map, Reply, ReplyError
-from sentrio.node.protocol.slots import SLOTS, iterate_slots, key_slot
+from sentrio.node.protocol.slots import SLOTS, iterate_slots
 
 if TYPE_CHECKING:
     from sentrio.cluster.mode.component import ClusterMode
@@ -235,8 +235,11 @@ class SlotMoveCommands(ClusterFamily):
         doc_flags=("syscmd",),
     )
     def resubscribed(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Count it (:mod:`..migration.subscribers`). SSUBSCRIBE alone could be a new subscriber."""
-        self._mode.migration.subscribers.note_renewal(key_slot(argv[2]))
+        """Count the connection's subscription as a renewed one (:mod:`..migration.subscribers`).
+
+        SSUBSCRIBE alone cannot tell, because it may come from a new subscriber.
+        """
+        self._mode.migration.subscribers.note_renewal(ctx, argv[2])
         return OK
 
     def _establish(self, ctx: Session, argv: list[bytes]) -> Reply:

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from sentrio.cluster.machine.slot_moves import SlotMove
     from sentrio.cluster.mode.routing import Redirector
     from sentrio.node.engine.engine import Engine
+    from sentrio.node.engine.session import Session
     from sentrio.node.services.pubsub import PubSub
 
 # The word in ``CAPA subscribers <count>``, which a target that does not know it ignores.
@@ -37,16 +38,17 @@ def count_subscriptions(pubsub: PubSub, slots: int) -> int:
 
 
 class _Arrival:
-    """Slots, as bits, that wait for ``missing`` subscriptions. The times are monotonic."""
+    """Slots, as bits, that wait for ``expected`` subscriptions. The times are monotonic."""
 
-    def __init__(self, slots: int, missing: int, now_ns: int) -> None:
+    def __init__(self, slots: int, expected: int, now_ns: int) -> None:
         self.slots = slots
-        self.missing = missing
+        self.expected = expected
+        self.renewed: set[tuple[int, bytes]] = set()  # session IDs and channels
         self.began_ns = self.renewed_ns = now_ns
 
     def is_waiting(self, now_ns: int) -> bool:
         is_late = now_ns - self.renewed_ns > MAX_SILENCE_NS or now_ns - self.began_ns > MAX_WAIT_NS
-        return self.missing > 0 and not is_late
+        return len(self.renewed) < self.expected and not is_late
 
 
 class AwaitedSubscribers:
@@ -68,12 +70,17 @@ class AwaitedSubscribers:
         self._arrivals.append(_Arrival(move.slots, move.subscribers, now_ns))
         self.review(now_ns)
 
-    def note_renewal(self, slot: int) -> None:
-        """Note that a router has renewed one subscription that a former owner has ended."""
+    def note_renewal(self, session: Session, channel: bytes) -> None:
+        """Note that a router has renewed a subscription that a former owner has ended.
+
+        Any client can claim that, so only a subscription that exists is counted, and only once.
+        """
+        if channel not in session.subscriptions.shard_channels or not serves_router(session):
+            return
         now_ns = self._engine.ended_ns
         for arrival in self._arrivals:
-            if arrival.slots >> slot & 1:
-                arrival.missing -= 1
+            if arrival.slots >> key_slot(channel) & 1:
+                arrival.renewed.add((session.id, channel))
                 arrival.renewed_ns = now_ns
         self.review(now_ns)
 
