@@ -467,7 +467,11 @@ class Runner:
             return adapt_cluster_error(run.caller, NOT_LOCAL)
         flags = run.script.flags
         if flags is not None and not flags & ALLOW_CROSS_SLOT and not run.caller.is_proxy:
-            for position in command.key_positions(argv):
+            try:
+                positions = command.key_positions(argv)
+            except ValueError:
+                return None  # the handler reports the error
+            for position in positions:
                 key, first_key = argv[position], run.first_key
                 if first_key is None:
                     run.first_key = key

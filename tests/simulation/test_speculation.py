@@ -370,3 +370,19 @@ def test_random_scripts_equal_those_on_one_node(seed: int) -> None:
         assert await count_mispredictions(client) > 3
 
     play(scenario)
+
+
+def test_a_call_without_keys_that_would_wait_for_the_commit_gets_an_error() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        for call, code in [
+            ("'ZUNIONSTORE', 'a', 'x', 'b'", "ERR"),
+            ("'FT.ALIASDEL', 1", "REFUSED"),
+        ]:
+            script = "EVAL", f"return redis.pcall({call})", 2, "{a}", "{b}"
+            assert [error.code for error in await client.pipeline([script] * 3)] == [code] * 3
+        with scene.connect(scene.master) as direct:
+            text = "#!lua\nreturn redis.pcall('ZUNIONSTORE', 'a', 'x', 'b')"
+            (error,) = await direct.pipeline([("EVAL", text, 0)])
+            assert error.text.startswith("ERR value is not an integer")
+
+    play(scenario)

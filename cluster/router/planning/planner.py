@@ -180,7 +180,9 @@ class Planner:
         is_write = _may_write(command)
         kind = READ
         if is_write:
-            kind = WRITE if command.flags & commands.PUBSUB else DEFER  # a message can be held back
+            # A script needs the reply before the commit. A message can be held back, and a command
+            # that should have keys is malformed, so both may run in place.
+            kind = WRITE if command.flags & commands.PUBSUB or command.spec.keys else DEFER
         steps = [execution.make(kind, argv, slot) for slot in slots]
         for step in steps:
             # Passwords must not reach the log of a prepared transaction.

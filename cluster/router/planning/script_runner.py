@@ -8,8 +8,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 import greenlet
 
-from sentrio.cluster.router.planning.planner import is_setting
-from sentrio.node.engine.command import MAY_REPLICATE, NOSCRIPT, WRITE, Command
+from sentrio.cluster.router.planning.planner import FLUSHES, is_setting
+from sentrio.node.engine.command import (
+    MAY_REPLICATE,
+    NOSCRIPT,
+    TOUCHES_ARBITRARY_KEYS,
+    WRITE,
+    Command,
+)
 from sentrio.node.lua.conversion import CompileError, Value, make_error, make_value
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import Encoded, Error, ReplyError, Status, encode, encode_error
@@ -194,7 +200,10 @@ def _find_problem(run: ScriptRun, command: Command) -> bytes:
         return b"ERR Write commands are not allowed from read-only scripts."
     if command.name == b"swapdb":
         return refusals.NO_SWAPDB
-    return refusals.SETTING_IN_SCRIPT % command.name if is_setting(command) else b""
+    # A write without keys, such as FT.CREATE, cannot be undone, so it would run only at the commit.
+    has_keys = len(command.spec.keys) > 0 or command.flags & TOUCHES_ARBITRARY_KEYS != 0
+    is_late = command.flags & WRITE != 0 and not has_keys and command.name not in FLUSHES
+    return refusals.SETTING_IN_SCRIPT % command.name if is_late or is_setting(command) else b""
 
 
 def make_digest(text: bytes) -> bytes:
