@@ -127,6 +127,20 @@ def test_a_script_can_catch_a_refused_write(
     assert run(ours) == run(real)
 
 
+@pytest.mark.parametrize("directive", REFUSING)
+def test_a_write_is_refused_even_if_it_would_change_nothing(
+    ours: ServerProcess, real: ServerProcess, directive: str
+) -> None:
+    lines = ["MSETNX a 5 b 6", "MSETEX 2 a 5 b 6 NX", "SMOVE {a}set {b}set 9", "COPY a b"]
+    lines += ("LMOVE {a}none {b}list LEFT LEFT", "BRPOPLPUSH {a}none {b}list 0.01")
+
+    def run(server: ServerProcess) -> list[Reply]:
+        with connect(server, directive) as client:
+            return [client(*line.split()) for line in lines]
+
+    assert run(ours) == run(real)
+
+
 def test_a_script_cannot_catch_the_refusal_of_an_earlier_command(
     ours: ServerProcess, real: ServerProcess
 ) -> None:
@@ -185,6 +199,8 @@ def test_asking_for_rights_is_no_denial(ours: ServerProcess, real: ServerProcess
         ("EVAL", "return redis.call('WAITAOF', 0, 0, 0)", *KEYS),
         ("WAITAOF", 0, 0, 0),
         ("EVAL", "return redis.call('COMMAND', 'INFO', 'get')[1][3]", *KEYS),  # status replies
+        ("EVAL", "return redis.pcall('ZUNIONSTORE', 'a', 'no count', 'b')", *KEYS),
+        ("EVAL", "return redis.pcall('LMPOP', 0, 'a', 'LEFT')", *KEYS),
         ("EVAL", "invalid", 1),
         ("EVALSHA", "f" * 40, -1),
         ("EVALSHA", "f", -1),

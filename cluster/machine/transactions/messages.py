@@ -44,13 +44,14 @@ SLOT_COUNT: Final = b"SLOTS"  # how many slots the coordinator thinks the shard 
 GIVE: Final = b"GIVE"  # another shard's key for the next command, and its value (see below)
 USE: Final = b"USE"  # keys of this shard that the next command uses without naming them
 # Steps with a reply.
-# Checks a command's rights, and replies as the command does without data. For a script, it replies
-# with the source and the memory limit of Lua, unless the script's flags get it refused.
+# Checks a command's rights, and for a write the rules of memory and disk. It replies as the command
+# does without data, or for a script with the source and the memory limit of Lua.
 CHECK: Final = b"CHECK"
 # The context for ACL LOG, or an empty word for no entry, and a command. The reply is OK, or the
 # denial of the command, which does not count as a refusal of the step.
 PERMIT: Final = b"PERMIT"
-# The original name of a write. It is refused if the rules of memory or disk would refuse the write.
+# A write command's name, before any `rename-command`. The step is refused if the rules of memory or
+# disk would refuse that command.
 ADMIT: Final = b"ADMIT"
 READ: Final = b"READ"  # a command that changes nothing
 WRITE: Final = b"WRITE"  # a command for one slot, executed now and undone if need be

@@ -303,10 +303,10 @@ class Workspace:
         return Error(denial) if denial else OK
 
     def _check(self, part: TransactionPart, command: Command, argv: list[bytes]) -> Reply:
+        if self._engine.table.find_flags(command, argv) & commands.WRITE:
+            self._admit_write(part, command, argv)  # also if it turns out to change nothing
         if not command.flags & commands.NO_MANDATORY_KEYS:
             return self.gathered.run_without_data(self._session, command, argv)
-        if self._engine.table.find_flags(command, argv) & commands.WRITE:
-            self._admit_write(part, command, argv)
         try:
             return self._check_script(self._link, command, argv)
         except ReplyError as error:

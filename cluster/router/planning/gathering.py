@@ -83,7 +83,9 @@ def plan_at_one_shard(
     if any(execution.group(key_slot(key)) != execution.group(slot) for key in keys):
         execution.is_private = True
         # A command that will be denied must not move values around.
-        check = execution.make(CHECK, argv, slot)
+        # A full shard may still be the source of a write, so the destination's shard checks it.
+        written_keys = [argv[at] for at, flags in named if "RO" not in flags]
+        check = execution.make(CHECK, argv, key_slot(written_keys[0]) if written_keys else slot)
         targets = [argv[at] for at, _ in named if argv[at] not in read]
         tests = [execution.make(READ, [b"EXISTS", key], key_slot(key), False) for key in targets]
         yield from _fetch(execution, inputs, inputs.keys, [MAX_SMALL_BYTES], [check, *tests])
