@@ -20,7 +20,7 @@ KEYSPACE_SECTIONS: Final = (b"keyspace", b"default", b"all", b"everything")
 
 
 class Coverage:
-    """The parts of one attempt of a broadcast. One that reports no keys is always exact."""
+    """What the masters say in one attempt of a broadcast. Only reports of keys need to ask."""
 
     def __init__(self, command: Command, argv: list[bytes]) -> None:
         self._is_needed = command.name in KEY_REPORTS
@@ -29,7 +29,7 @@ class Coverage:
         self._groups: list[RequestGroup] = []
 
     def add(self, request: Request) -> None:
-        """Let a part that has not been sent yet ask its master."""
+        """Put CLUSTER COVERAGE in front of the request to one master, before that is sent."""
         if self._is_needed:
             request.group = RequestGroup([QUESTION, request.argv], False, is_lenient=True)
             request.is_retryable = True

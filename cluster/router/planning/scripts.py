@@ -209,7 +209,7 @@ class ScriptPlans:
         """Return what :meth:`_check` does. The plans of a batch ask only once for each script."""
         name, sources = (command.name, argv[1]), execution.sources
         if name in sources and sources[name] is None:
-            yield from execution.run([])  # for the reply to an interleaved plan
+            yield from execution.run([])  # another plan has asked, so await its reply
         source = sources.setdefault(name, None)
         if source is None:
             source = sources[name] = yield from self._check(execution, command, argv, slot)
@@ -333,7 +333,7 @@ class ScriptPlans:
             yield from execution.run([permit])
             return permit.reply
         if execution.deferred and _is_first_write(execution, command) and not execution.is_shared:
-            yield from execution.run_deferred()  # or a refusal could be one of theirs
+            yield from execution.run_deferred()  # so that a refusal can only be this call's
         is_alone = len(positions) == 1 and not execution.deferred
         try:
             reply = yield from self._execute(execution, command, argv, positions)

@@ -41,7 +41,8 @@ from sentrio.node.protocol.resp import NO_REPLY, Reply
 from sentrio.node.protocol.retries import NOT_EXECUTED
 
 NOT_SENTRIO: Final = b"-" + refusals.NOT_A_SENTRIO_NODE.partition(b"%")[0]
-# For so long INFO is repeated. Then it is answered anyway, since it is needed most during faults.
+# An inexact report is repeated for at least this long. INFO is then answered anyway, since it is
+# needed most during faults.
 MIN_TIMEOUT_NS: Final = 1_000_000_000
 
 
