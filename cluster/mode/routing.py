@@ -73,6 +73,7 @@ class Redirector:
         "exports",
         "has_locks",
         "is_wanted_elsewhere",
+        "leaving",
         "is_granted",
         "_engine",
         "_keyspace",
@@ -93,6 +94,7 @@ class Redirector:
         self.exports: list[int] = []  # the slots, as bits, of each atomic migration to another node
         self.has_locks: Callable[[], bool] = bool  # whether any transaction holds a lock here
         self.is_wanted_elsewhere: Callable[[bytes], bool] = bool  # a channel, by other nodes
+        self.leaving = 0  # the slots, as bits, of the atomic migrations that are about to end
         # Whether the target of an atomic migration may have taken a slot by now.
         self.is_granted: Callable[[int], bool] = lambda _: False
         self._engine = engine
@@ -282,7 +284,7 @@ class Redirector:
                 is_copy = owner is not None and owner is state.myself.master
                 if serves_router(session) or not (is_copy or slot in state.importing):
                     return False
-            elif self.is_granted(slot) or (
+            elif (self.leaving and self.is_granted(slot)) or (
                 slot in state.migrating and (watch.expired or watch.key not in watch.db.table)
             ):
                 return False

@@ -365,10 +365,12 @@ class SlotMigration(TaskComponent, MigrationDriver):
 
     def pause(self, slots: int) -> None:
         self._pause.set(slots)
+        self._redirector.leaving = self.leaving
         self._update_priority()
 
     def withhold(self, granted: int, refused: int) -> None:
         self._grants.set(granted, refused)
+        self._redirector.leaving = self.leaving
 
     @property
     def leaving(self) -> int:
@@ -376,7 +378,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
         return self._pause.slots | self._grants.granted
 
     def _is_granted(self, slot: int) -> bool:
-        return bool(self.leaving and self._moves.granted >> slot & 1)
+        return bool(self._moves.granted >> slot & 1)
 
     def copied_on_write(self, move: SlotMove) -> int:
         """Return how many bytes of memory the move's child has copied."""
