@@ -329,9 +329,9 @@ def test_a_frozen_router_delays_an_element_only_briefly() -> None:
     play_with_workers(scenario)
 
 
-@pytest.mark.parametrize("timeout", [0.0001, 0.02])
+@pytest.mark.parametrize("timeout", ["0.0001", "0.02"])
 def test_a_pop_does_not_time_out_beside_an_element_that_is_left_to_another_router(
-    timeout: float,
+    timeout: str,
 ) -> None:
     async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
         other = await start_other_router(scene)

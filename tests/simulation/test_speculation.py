@@ -66,9 +66,10 @@ def test_a_call_with_two_keys_in_one_slot_takes_one_round_trip() -> None:
 
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         await client.call("RPUSH", "{b}jobs", *range(9))
-        for _ in range(3):  # the router learns that it cannot predict the element
-            before = count_requests(scene)
+        for _ in range(2):  # the router learns that it cannot predict the element
             await client.call("EVAL", script, 2, "{b}jobs", "{a}last")
+        before = count_requests(scene)
+        await client.call("EVAL", script, 2, "{b}jobs", "{a}last")
         assert count_requests(scene) - before == 2  # the other one takes the locks
         assert await client.call("GET", "{a}last") == b"6"
 
