@@ -451,7 +451,14 @@ async def _limit_memory(round: Round) -> None:
     limit = round.draw.choice([1, used - 1000, used + 1000])
     await deployment.call(master, "CONFIG", "SET", "maxmemory", limit)
     await round.wait(0.2, 0.5)
-    await deployment.call(master, "CONFIG", "SET", "maxmemory", 0)
+    while True:
+        try:
+            await deployment.call(master, "CONFIG", "SET", "maxmemory", 0)
+            return
+        except NotYet as reason:
+            if " BUSY " not in str(reason):  # a long script must not make the limit permanent
+                raise
+        await round.wait(0.05)
 
 
 async def _save(round: Round) -> None:
