@@ -95,7 +95,9 @@ def lose_processor(times: int) -> None:
     processors = os.sched_getaffinity(0)
     os.sched_setaffinity(0, [min(processors)])
     try:
-        with subprocess.Popen(["timeout", "60", "yes"], stdout=subprocess.DEVNULL) as rival:
+        # This is one process. `timeout` leaves its child running if it is terminated too early.
+        command = ["sh", "-c", "ulimit -t 60; exec yes"]
+        with subprocess.Popen(command, stdout=subprocess.DEVNULL) as rival:
             enough = resource.getrusage(resource.RUSAGE_THREAD).ru_nivcsw + times
             while resource.getrusage(resource.RUSAGE_THREAD).ru_nivcsw < enough:
                 os.sched_yield()
