@@ -93,7 +93,8 @@ class Redirector:
         self.on_split: list[Callable[[int], None]] = []
         self.exports: list[int] = []  # the slots, as bits, of each atomic migration to another node
         self.has_locks: Callable[[], bool] = bool  # whether any transaction holds a lock here
-        self.is_wanted_elsewhere: Callable[[bytes], bool] = bool  # a channel, by other nodes
+        # Whether another node has asked for the messages of a channel.
+        self.is_wanted_elsewhere: Callable[[bytes], bool] = bool
         self.leaving = 0  # the slots, as bits, of the atomic migrations that are about to end
         # Whether the target of an atomic migration may have taken a slot by now.
         self.is_granted: Callable[[int], bool] = lambda _: False

@@ -6,7 +6,8 @@ the node's clock is compared, so those of the routers may differ.
 
 The entries are only hints, so they are neither logged nor migrated. A router updates its entry
 whenever it reads the key, which it does after each change of the key. Until then the entry may name
-a client that has left. That can delay another router, which is told when the entry is corrected.
+a client that has left. Such a stale entry can make another router wait, so the node notifies that
+router when the entry is updated.
 """
 
 from __future__ import annotations

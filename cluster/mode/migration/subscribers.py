@@ -1,9 +1,10 @@
 """Keeps routers' subscribers from missing messages when the slot of a shard channel moves.
 
 The source ends such subscriptions when it has lost the slot, and the routers renew them at the
-target. A message that the target published in between would reach nobody. So the source counts
-the subscriptions when its pause begins, and accepts no further ones. The target continues that
-pause until as many have been renewed. Cluster clients are not awaited, since they need not return.
+target. A message published before the renewal would be lost. To close that gap, the source counts
+the subscriptions when it pauses writes, and accepts no new ones. The target keeps writes paused
+until the same number have been renewed. It does not wait for cluster clients, which may never
+subscribe again.
 """
 
 from __future__ import annotations

@@ -207,7 +207,8 @@ class ShardTransactions(TaskComponent):
         state = cluster.state
         moves = cluster.machine.slot_moves
         leaving = moves.leaving if moves.all else 0
-        leaving |= cluster.migration.subscribers.slots  # a step may publish
+        # A step may publish, so slots that still wait for their subscribers are unavailable, too.
+        leaving |= cluster.migration.subscribers.slots
         shrinking = cluster.migration.list_shrinking_slots()
         for slot in locks:
             if slot == WHOLE_SHARD:

@@ -266,7 +266,7 @@ class Transfers:
                 self._engine.keyspace.trash.discard(value)
 
     def delete_leftovers(self) -> None:
-        """Let the temporary keys expire whose slots are not locked, whoever has built them.
+        """Delete the temporary keys in unlocked slots, including those that a former master left.
 
         Active expiry could take much longer, and a slot cannot be given away while it has a key.
         """

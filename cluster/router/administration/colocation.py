@@ -156,7 +156,7 @@ class Colocation:
             self._is_running = False
 
     async def _attempt(self, groups: list[SlotGroup], schedule: _Schedule) -> None:
-        """Survey the masters. If the previous window has done so too, try to move a group."""
+        """Survey the masters, and try to move a group once there are two consecutive surveys."""
         try:
             reports = await self._survey()
             if schedule.earlier:

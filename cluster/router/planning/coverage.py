@@ -29,7 +29,7 @@ class Coverage:
         self._groups: list[RequestGroup] = []
 
     def add(self, request: Request) -> None:
-        """Put CLUSTER COVERAGE in front of the request to one master, before that is sent."""
+        """Prepend CLUSTER COVERAGE to a master's request, which must not have been sent yet."""
         if self._is_needed:
             request.group = RequestGroup([QUESTION, request.argv], False, is_lenient=True)
             request.is_retryable = True

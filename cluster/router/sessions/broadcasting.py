@@ -132,7 +132,7 @@ class Broadcasting:
                 pool.open(target).post(request)
 
     def _list_slotless_nodes(self, command: Command, argv: list[bytes]) -> list[UpstreamNode]:
-        """Return the nodes without slots that get a request. Importers have keys already."""
+        """Return the nodes without slots that get a request. An importing node may have keys."""
         if command.name in KEY_REPORTS:
             return self._dispatcher.list_importers()
         if concerns_all_nodes(command, argv) and not runs_at_one_node(command, argv):
