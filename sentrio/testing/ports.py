@@ -22,8 +22,9 @@ from typing import Final
 
 HOST: Final = "127.0.0.1"
 SINGLE_PORTS: Final = range(22000, 30400)
-FIRST_PORTS: Final = range(10500, 11900)
-"""First ports of ranges. Ranges avoid SINGLE_PORTS, even at offsets of 10,000 and 20,000."""
+RANGE_PORTS: Final = range(10500, 12000)
+"""The ports of ranges. They avoid SINGLE_PORTS, even at offsets of 10,000 and 20,000."""
+MAX_RANGE: Final = 100
 
 _reserved: dict[int, socket.socket] = {}
 _lock = threading.Lock()
@@ -59,12 +60,19 @@ def release_port(port: int) -> None:
 def free_port_range(count: int, offsets: Sequence[int] = (0, 10_000, 20_000)) -> int:
     """Return the first of up to 100 adjacent ports that are free at all ``offsets``.
 
-    By default these are what `sentrio up` needs for nodes, bus and sentinels. Raises OSError.
+    By default these are what `sentrio up` needs for nodes, bus and sentinels. Ranges are handed
+    out round-robin, so a range that is not in use yet does not overlap the next. Raises OSError.
     """
-    for first in random.Random().sample(FIRST_PORTS, len(FIRST_PORTS)):
-        if all(is_free(first + offset + n) for offset in offsets for n in range(count)):
-            return first
-    raise OSError(f"No {count} adjacent ports from {FIRST_PORTS[0]} on are free.")
+    with _lock:
+        ports = _cycle_range_ports()
+        for first in itertools.islice(ports, len(RANGE_PORTS)):
+            found = range(first, first + count)
+            needed = (port + offset for offset in offsets for port in found)
+            if found[-1] in _find_range_share() and all(map(is_free, needed)):
+                for _ in found[1:]:
+                    next(ports)
+                return first
+    raise OSError(f"No {count} adjacent ports from {RANGE_PORTS[0]} on are free.")
 
 
 def is_free(port: int) -> bool:
@@ -88,8 +96,28 @@ def _bind(port: int) -> socket.socket | None:
 @cache
 def _cycle_ports() -> Iterator[int]:
     """Return this process's share of the ports in random order, without end."""
-    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-    workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
+    worker, workers = _identify_worker()
     ports = list(SINGLE_PORTS[worker % workers :: workers])
     random.Random().shuffle(ports)
     return itertools.cycle(ports)
+
+
+@cache
+def _cycle_range_ports() -> Iterator[int]:
+    """Return this process's share of RANGE_PORTS in order, from a random port on, without end."""
+    share = _find_range_share()
+    return itertools.islice(itertools.cycle(share), random.Random().randrange(len(share)), None)
+
+
+def _find_range_share() -> range:
+    """Return this process's share of RANGE_PORTS. Beyond 15 workers, several have the same."""
+    worker, workers = _identify_worker()
+    shares = min(workers, len(RANGE_PORTS) // MAX_RANGE)
+    size = len(RANGE_PORTS) // shares
+    return RANGE_PORTS[worker % shares * size :][:size]
+
+
+def _identify_worker() -> tuple[int, int]:
+    """Return the number of this pytest-xdist worker, and how many there are."""
+    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    return worker, int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
