@@ -102,6 +102,8 @@ HELP: Final = (
     "    Return the in-sync sets that this sentinel stores.",
     "SYNC-VOTE <request>",
     "    Vote on the next in-sync set of a shard. Used by nodes.",
+    "SYNC-CATALOG <request>",
+    "    Vote on the next change to the catalog of a cluster. Used by nodes.",
 )
 
 

@@ -24,8 +24,11 @@ from sentrio.node.config.rewriting import Line, describe, merge
 from sentrio.node.config.syntax import decode, encode, parse_lenient_integer
 from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.words import quote_if_needed
+from sentrio.node.replication.sync.catalog.acceptor import CatalogAcceptor
+from sentrio.node.replication.sync.catalog.contents import Batch
 from sentrio.node.replication.sync.machine import codec
 from sentrio.node.replication.sync.machine.messages import Vote
+from sentrio.node.replication.sync.machine.record import Record
 from sentrio.node.system.log import once_per_text
 from sentrio.node.system.replacement import read_file, replace_file
 from sentrio.sentinel.machine.hello import MAX_EPOCH
@@ -85,7 +88,7 @@ PER_MASTER: Final = frozenset(
         *("notification-script", "client-reconfig-script", "auth-pass", "auth-user"),
         *("master-reboot-down-after-period", "config-epoch", "leader-epoch"),
         *("known-replica", "known-sentinel", "rename-command"),
-        *("monitor-cluster", "known-cluster-node", "sync-vote"),
+        *("monitor-cluster", "known-cluster-node", "sync-vote", "sync-catalog"),
     )
 )
 
@@ -125,6 +128,7 @@ class ConfigReader:
             "announce-hostnames": (GLOBAL, (1,), self._set_announce_hostnames),
             "sync-voter": (GLOBAL, (1,), self._set_voter),
             "sync-vote": (GLOBAL, (2,), self._add_vote),
+            "sync-catalog": (GLOBAL, (2,), self._add_catalog),
             "monitor": (MASTERS, (4,), self._monitor),
             "monitor-cluster": (MASTERS, (4,), self._monitor_cluster),
             "known-cluster-node": (NODES, (6,), self._add_cluster_node),
@@ -260,7 +264,10 @@ class ConfigReader:
         self.state.acceptor.voter = words[0]
 
     def _add_vote(self, words: Sequence[str]) -> None:
-        self.state.acceptor.votes[words[0]] = codec.decode(Vote, words[1])
+        self.state.acceptor.votes[words[0]] = codec.decode(Vote[Record], words[1])
+
+    def _add_catalog(self, words: Sequence[str]) -> None:
+        self.state.catalogs[words[0]] = CatalogAcceptor(codec.decode(Vote[Batch], words[1]))
 
     # Masters and their options.
 
@@ -447,6 +454,8 @@ def format_state(state: SentinelState) -> Iterator[Line]:
         yield _line(True, "sync-voter", state.acceptor.voter)
     for shard, vote in state.acceptor.votes.items():
         yield _line(True, "sync-vote", shard, decode(codec.encode(vote)))
+    for name, acceptor in state.catalogs.items():
+        yield _line(True, "sync-catalog", name, decode(codec.encode(acceptor.dump())))
     if state.announce_ip:
         yield _line(True, "announce-ip", state.announce_ip)
     yield _line(state.announce_port != 0, "announce-port", str(state.announce_port))

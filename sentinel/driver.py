@@ -99,7 +99,8 @@ class SentinelDriver(Component, Driver):
         self.resolver.enabled = state.resolve_hostnames
         state.my_id = state.my_id or f"{random.getrandbits(160):040x}"
         state.port = self._config.integer("port")
-        if self._config.boolean("tls-replication") and self._config.integer("tls-port"):
+        state.uses_tls = self._config.boolean("tls-replication")
+        if state.uses_tls and self._config.integer("tls-port"):
             state.port = self._config.integer("tls-port")
         state.requirepass = self._config.raw_bytes("requirepass").decode("utf-8", "replace")
         self.connections = OutboundConnections(

@@ -1,4 +1,4 @@
-"""The sentinel's part in synchronous replication: it stores the in-sync sets of shards.
+"""The sentinel's part in synchronous replication: it stores in-sync sets and catalogs.
 
 Nodes send it their requests, whether or not it monitors them. Its votes are saved in the config
 file with its other state. `docs/internals/sync-replication.md` specifies the protocol.
@@ -15,6 +15,8 @@ from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
+from sentrio.node.replication.sync.catalog.acceptor import CatalogAcceptor
+from sentrio.node.replication.sync.catalog.messages import CatalogRequest, CatalogResponse
 from sentrio.node.replication.sync.machine.codec import decode, encode
 from sentrio.node.replication.sync.machine.messages import VoteRequest
 from sentrio.node.replication.sync.machine.record import Record
@@ -28,7 +30,7 @@ GROUP: Final = Group("sentinel")
 
 
 class VoteCommands(Component):
-    """SENTINEL SYNC-VOTE, SYNC-SETS and SYNC-FORGET."""
+    """SENTINEL SYNC-VOTE, SYNC-CATALOG, SYNC-SETS and SYNC-FORGET."""
 
     def __init__(self, driver: SentinelDriver) -> None:
         super().__init__(driver.engine)
@@ -60,9 +62,7 @@ class VoteCommands(Component):
             raise ReplyError(f"ERR SENTINEL SYNC-VOTE is malformed: {error}".encode()) from None
         driver = self._driver
         acceptor = self._acceptor
-        if not acceptor.voter:
-            acceptor.voter = generate_id(self.engine.keyspace.random)
-            acceptor.unsaved = True
+        self._become_voter()
         is_new_client = ctx.id not in self._runs
         acceptor.disconnect(self._runs.get(ctx.id, ""))
         self._runs[ctx.id] = request.report.run
@@ -73,6 +73,41 @@ class VoteCommands(Component):
         driver.machine.process_vote(request.shard, driver.now(), is_new_client=is_new_client)
         self._save()
         return encode(response)
+
+    def _become_voter(self) -> None:
+        if not self._acceptor.voter:
+            self._acceptor.voter = generate_id(self.engine.keyspace.random)
+            self._acceptor.unsaved = True
+
+    @GROUP.command(
+        "sentinel|sync-catalog",
+        3,
+        ADMIN,
+        since="8.0.0",
+        complexity="O(N) where N is the number of changes that either side lacks",
+        summary="Votes on the next change to a cluster's catalog. Used by nodes.",
+        syntax="request",
+        doc_flags=("syscmd",),
+    )
+    def vote_on_catalog(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Return the vote, once it is saved, with the changes that the node lacks."""
+        try:
+            request = decode(CatalogRequest, argv[2])
+        except ValueError as error:
+            raise ReplyError(f"ERR SENTINEL SYNC-CATALOG is malformed: {error}".encode()) from None
+        driver = self._driver
+        self._become_voter()
+        acceptor = driver.state.catalogs.get(request.catalog) or CatalogAcceptor()
+        epoch = acceptor.catalog.epoch
+        vote = acceptor.handle(request)
+        if acceptor.unsaved:
+            acceptor.unsaved = False
+            driver.state.catalogs[request.catalog] = acceptor
+            driver.machine.save()
+        has_changed = acceptor.catalog.epoch != epoch
+        down = driver.machine.process_catalog_request(request, has_changed, driver.now())
+        self._save()
+        return encode(CatalogResponse(request.catalog, self._acceptor.voter, vote, down))
 
     @GROUP.command(
         "sentinel|sync-sets",
@@ -105,12 +140,20 @@ class VoteCommands(Component):
         ADMIN,
         since="8.0.0",
         complexity="O(1)",
-        summary="Deletes the in-sync set of a shard that no longer exists.",
+        summary="Deletes the in-sync set of a shard, or a catalog, that is no longer used.",
         syntax="name",
     )
     def forget(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return OK. The command is refused while a node of the shard is running."""
         name = decode_text(argv[2])
+        state = self._driver.state
+        if name in state.catalogs:
+            if any(each.catalog == name and each.is_cataloged for each in state.clusters.values()):
+                raise ReplyError(b"ERR A monitored cluster uses that catalog. Remove it first.")
+            del state.catalogs[name]
+            self._acceptor.unsaved = True
+            self._save()
+            return OK
         if name not in self._acceptor.votes:
             raise ReplyError(b"ERR No in-sync set with that name. See SENTINEL SYNC-SETS.")
         if self._acceptor.list_reports(name, self._driver.now()):

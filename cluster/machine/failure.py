@@ -11,7 +11,9 @@ in time. (In Redis it never does.)
 
 A node that reaches only a minority of the masters stops serving, because the majority may have
 replaced it. With synchronous replication, the shard's record already keeps a replaced master from
-answering. Such a shard therefore serves without the others, unless full coverage is required.
+answering, so such a shard serves without the others.
+
+The sentinels alone decide whether a node in their catalog is marked as FAIL (:mod:`.catalog`).
 
 (``markNodeAsFailingIfNeeded``, ``clearNodeFailureIfNeeded``, ``clusterUpdateState``.)
 """
@@ -106,7 +108,7 @@ class FailureDetector:
     def mark_failed_if_agreed(self, node: ClusterNode) -> None:
         """Mark a PFAIL node as FAIL if a majority of masters agrees, and send that to all nodes."""
         machine = self._machine
-        if not node.suspect or node.failed:
+        if not node.suspect or node.failed or machine.catalog.view.lists(node):
             return
         votes = self.count_reports(node) + self._state.myself.is_master
         if votes < self._state.size // 2 + 1:
@@ -114,7 +116,7 @@ class FailureDetector:
         machine.log(
             "notice", f"Marking node {node.name} ({node.human_name}) as failing (quorum reached)."
         )
-        self._fail(node)
+        self.fail(node)
         packet = machine.gossip.packet(message.FAIL)
         packet.subject = node.name
         machine.broadcast(packet)
@@ -124,14 +126,17 @@ class FailureDetector:
         node = self._state.find(name)
         if node is None or node is self._state.myself or node.failed:
             return
+        if self._machine.catalog.view.lists(node):
+            return
         self._machine.log(
             "notice",
             f"FAIL message received from {sender.name} ({sender.human_name}) about {node.name} "
             f"({node.human_name})",
         )
-        self._fail(node)
+        self.fail(node)
 
-    def _fail(self, node: ClusterNode) -> None:
+    def fail(self, node: ClusterNode) -> None:
+        """Mark a node as FAIL."""
         node.flags = node.flags & ~PFAIL | FAIL
         node.failed_at = self._machine.now
         self._machine.save()
@@ -143,6 +148,8 @@ class FailureDetector:
         A master with slots keeps the mark for twice the node timeout after it failed.
         """
         machine = self._machine
+        if machine.catalog.view.lists(node):
+            return
         if node.is_replica or not node.slot_count:
             what = "replica" if node.is_replica else "master without slots"
             machine.log(
@@ -210,9 +217,12 @@ class FailureDetector:
     def _needs_majority(self) -> bool:
         """Return whether this node must stop serving while it reaches only a minority."""
         membership = self._machine.shard.driver.membership()
-        if self._settings.require_full_coverage or membership is Membership.NONE:
-            return True
+        view = self._machine.catalog.view
         myself = self._state.myself
+        # Unless the catalog lists the nodes, a minority cannot learn that a shard has failed.
+        is_blind = self._settings.require_full_coverage and not view.lists(myself)
+        if is_blind or membership is Membership.NONE:
+            return True
         if myself.is_master:
             return membership is not Membership.MASTER
         # The data of a replica that has lost its master would become more and more outdated.

@@ -8,6 +8,10 @@ A node learns nothing from unknown senders, with two exceptions: a MEET, which a
 handshake, and the answer to a handshake that it has begun. Nor does it learn from packets that
 carry its own name.
 
+Nodes that the sentinels' catalog lists (:mod:`.catalog`) need none of that from each other. They
+keep their links, but ping only the nodes of their own shard, and those to which they have sent a
+message. So a node's idle traffic does not grow with the cluster.
+
 (``clusterProcessPacket``, ``clusterSendPing``, ``clusterProcessGossipSection`` in cluster.c.)
 """
 
@@ -32,6 +36,7 @@ from sentrio.cluster.machine.state import (
     NOFAILOVER,
     PFAIL,
     REPLICA,
+    SYNC,
     VALKEY,
     ClusterLink,
     ClusterNode,
@@ -51,6 +56,9 @@ CONNECT_TIMEOUT_MS: Final = 2_000
 # With TLS, the driver applies that limit to TCP alone. Handshakes are expensive: if busy nodes kept
 # starting them over, none would ever complete.
 TLS_CONNECT_TIMEOUT_MS: Final = 10_000
+# The shortest time between two attempts to connect to a quiet node that seems to be down. A node
+# that restarts connects to the others, which then connect back at once.
+MIN_REDIAL_INTERVAL_MS: Final = 1_000
 PING_SAMPLE_SIZE: Final = 5  # random nodes, of which the one with the oldest pong is pinged
 MIN_GOSSIP_ENTRIES: Final = 3  # entries in a packet, if there are as many nodes
 # A gossiped pong time is ignored if it is further ahead of this node's clock than this.
@@ -66,8 +74,14 @@ class GossipProtocol:
         self._machine = machine
         self._state = machine.state
         self._settings = machine.settings
+        self._sampled_at = 0  # when a quiet node was last pinged at random
 
     # Links.
+
+    def list_watched(self) -> list[ClusterNode]:
+        """Return the nodes whose health this node checks by regular pings."""
+        view = self._machine.catalog.view
+        return [node for node in self._state.others() if not view.is_quiet(node)]
 
     def connect_all(self) -> None:
         """Connect to all nodes without a link. End attempts that take too long."""
@@ -81,12 +95,21 @@ class GossipProtocol:
             link = node.link
             if link is not None and not link.open and machine.now - link.created >= connect_timeout:
                 machine.drop_link(link)
-            if node.link is None and node.has_address:
+            if node.link is None and node.has_address and self._is_dial_due(node):
                 self._connect(node)
+
+    def _is_dial_due(self, node: ClusterNode) -> bool:
+        machine = self._machine
+        if node.inbound is not None or not machine.catalog.view.is_quiet(node):
+            return True
+        down_for = node.dialed_at - (node.ping_sent or node.dialed_at)
+        interval = max(MIN_REDIAL_INTERVAL_MS, min(down_for, self._settings.node_timeout))
+        return machine.now - node.dialed_at >= interval
 
     def _connect(self, node: ClusterNode) -> None:
         machine = self._machine
         node.link = machine.driver.open_link(node)
+        node.dialed_at = machine.now
         if node.ping_sent == 0:
             # A node that cannot be connected to counts as one that does not answer pings.
             node.ping_sent = machine.now
@@ -142,6 +165,11 @@ class GossipProtocol:
     def ping_random_node(self) -> None:
         """Pick a few nodes at random, and ping the one whose last pong is the oldest."""
         machine = self._machine
+        if machine.catalog.view.is_in_force:
+            # These pings only reveal links that have broken without notice.
+            if machine.now - self._sampled_at < self._settings.node_timeout:
+                return
+            self._sampled_at = machine.now
         nodes = list(self._state.nodes.values())
         oldest: ClusterNode | None = None
         for _ in range(PING_SAMPLE_SIZE):
@@ -176,10 +204,13 @@ class GossipProtocol:
             ):
                 machine.drop_link(link)
             elif node.ping_sent == 0 and (
-                now + ahead - node.pong_received > half
+                (now + ahead - node.pong_received > half and self._needs_ping(node))
                 or machine.manual_failover.is_paused_for(node)
             ):
                 self.ping(link, message.PING)
+
+    def _needs_ping(self, node: ClusterNode) -> bool:
+        return node.used_at > node.pong_received or not self._machine.catalog.view.is_quiet(node)
 
     def ping(self, link: ClusterLink | None, type: int) -> None:
         """Send a PING, PONG or MEET with this node's state and gossip."""
@@ -190,14 +221,19 @@ class GossipProtocol:
         if node is not None and type == message.PING:
             node.ping_sent = machine.now
         packet = self.packet(type)
-        packet.gossip = self._choose_gossip(node)
+        if node is None or not machine.catalog.view.is_quiet(node):
+            packet.gossip = self._choose_gossip(node)
         if node is not None and node.flags & EXTENSIONS:
             self._add_extensions(packet, node)
         packet.mflags |= message.MFLAG_EXT_DATA | message.MFLAG_ADDRESSES | message.MFLAG_INTEREST
+        if machine.catalog.is_enabled:
+            packet.mflags |= message.MFLAG_SYNC
         machine.send(link, packet)
 
     def broadcast_pong(self) -> None:
         """Send this node's state to all nodes at once (``clusterBroadcastPong``)."""
+        if not self._machine.catalog.admit_broadcast():
+            return
         for node in self._state.others():
             if node.link is not None and not node.in_handshake:
                 self.ping(node.link, message.PONG)
@@ -298,6 +334,7 @@ class GossipProtocol:
             packet.for_valkey = not receiver.flags & ADDRESSES
         if receiver.flags & ADDRESSES:
             packet.digest = self._machine.anti_entropy.table.digest
+            packet.publication = self._machine.catalog.publish()
         now = self._machine.now
         packet.forgotten = [
             (name, (until - now) // 1000)
@@ -369,10 +406,16 @@ class GossipProtocol:
 
     def _attach_inbound_link(self, link: ClusterLink, sender: ClusterNode) -> None:
         """Note which node an inbound link belongs to, and close that node's older one."""
-        if sender.inbound is not None and sender.inbound is not link:
+        is_replaced = sender.inbound is not None and sender.inbound is not link
+        if is_replaced:
             self._machine.drop_link(sender.inbound)
         sender.inbound = link
         link.node = sender
+        if self._machine.catalog.view.is_quiet(sender):
+            if sender.link is None and sender.has_address:
+                self._connect(sender)
+            elif is_replaced and not sender.ping_sent:
+                self.ping(sender.link, message.PING)  # the sender's host may have restarted
 
     def _learn_capabilities(self, sender: ClusterNode, packet: Packet) -> None:
         """Learn which extensions the sender understands."""
@@ -380,7 +423,9 @@ class GossipProtocol:
             sender.flags |= EXTENSIONS
         if packet.is_ping:  # another server may have taken the node's place
             known = ADDRESSES if packet.mflags & message.MFLAG_ADDRESSES else 0
-            sender.flags = sender.flags & ~(ADDRESSES | VALKEY) | known | packet.flags & VALKEY
+            known |= SYNC if packet.mflags & message.MFLAG_SYNC else 0
+            sender.flags &= ~(ADDRESSES | SYNC | VALKEY)
+            sender.flags |= known | packet.flags & VALKEY
 
     def _learn_epoch_and_offset(self, sender: ClusterNode, packet: Packet) -> None:
         """Learn the current epoch and the sender's replication offset.
@@ -429,6 +474,8 @@ class GossipProtocol:
         machine.ownership.process_claim(sender, packet)
         self._process_gossip(packet, sender)
         self._learn_extensions(sender, packet)
+        if sender.name in self._state.nodes:
+            machine.catalog.process_ping(sender, packet)
         # A node's first ping after its start has no extensions, because it knows no capabilities.
         if sender.flags & ADDRESSES and packet.shard is not None:
             machine.anti_entropy.compare(link, packet.digest)
@@ -492,12 +539,12 @@ class GossipProtocol:
         where = (ip, packet.port, packet.bus_port, packet.tls_port)
         if not ip or node.address == where:
             return False
-        self._move(node, where)
+        self.move(node, where)
         if self._machine.myself.master is node:
             self._machine.driver.follow(node)
         return True
 
-    def _move(self, node: ClusterNode, address: Address) -> None:
+    def move(self, node: ClusterNode, address: Address) -> None:
         """Set a node's address."""
         machine = self._machine
         machine.drop_link(node.link)
@@ -566,7 +613,7 @@ class GossipProtocol:
                     # The node does not answer at the address known here, but does at the sender's.
                     # If it is this node's master, the next tick replicates it from there, unless
                     # its stream still arrives.
-                    self._move(node, entry.address)
+                    self.move(node, entry.address)
 
     def _adopt_pong_time(self, node: ClusterNode, entry: GossipEntry) -> None:
         """Adopt a newer pong time that another node reports, which saves a ping."""
@@ -594,7 +641,7 @@ class GossipProtocol:
             node = state.find(name)
             if node is None or node is state.myself or node is machine.myself.master:
                 continue
-            if seconds > 0:
+            if seconds > 0 and not machine.catalog.view.lists(node):
                 state.forget_name(name, machine.now + seconds * 1000)
                 machine.remove(node)
         if state.find(sender.name) is not sender:

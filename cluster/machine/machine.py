@@ -26,7 +26,8 @@ The parts:
 - :mod:`.manual_failover`: manual failover
 - :mod:`.replica_migration`: replica migration
 - :mod:`.slot_moves`: slots that move with all their keys
-- :mod:`.shard_slots`: slots under synchronous replication
+- :mod:`.catalog`: under synchronous replication, the sentinels decide on nodes, health and slots
+- :mod:`.shard_slots`: which of its slots a shard with synchronous replication serves
 - :mod:`.anti_entropy`: settings and routers, which all nodes share
 - :mod:`.interest`: which nodes get a published message
 
@@ -39,12 +40,14 @@ from random import Random
 from typing import Final
 
 from sentrio.cluster.machine.anti_entropy import AntiEntropy
+from sentrio.cluster.machine.catalog.client import CatalogClient
 from sentrio.cluster.machine.election import Election
 from sentrio.cluster.machine.failure import FailureDetector
 from sentrio.cluster.machine.gossip import GossipProtocol
 from sentrio.cluster.machine.interest.announcer import Announcer
 from sentrio.cluster.machine.interest.forwarder import Forwarder
 from sentrio.cluster.machine.manual_failover import ManualFailover
+from sentrio.cluster.machine.message import MEET as LAST_PING_TYPE
 from sentrio.cluster.machine.message import Packet, encode
 from sentrio.cluster.machine.ownership import Ownership
 from sentrio.cluster.machine.replica_migration import ReplicaMigration
@@ -252,6 +255,7 @@ class Machine:
         self.replica_migration = ReplicaMigration(self)
         self.slot_moves = SlotMoves(self, migration_driver)
         self.shard = ShardSlots(self, shard_driver or ShardDriver())
+        self.catalog = CatalogClient(self)
         self.anti_entropy = AntiEntropy(self)
         self.announcer = Announcer(self)
         self.forwarder = Forwarder(self)
@@ -304,6 +308,8 @@ class Machine:
 
     def _transmit(self, link: ClusterLink, type: int, data: bytes) -> None:
         self.counts.sent[type] += 1
+        if type > LAST_PING_TYPE and link.node is not None:
+            link.node.used_at = self.now
         self.driver.send(link, data)
 
     # Events.
@@ -337,6 +343,7 @@ class Machine:
     def tick(self, now: int) -> None:
         """Do the periodic work, ten times a second (``clusterCron``)."""
         self.now = now
+        self.catalog.advance()
         self.gossip.connect_all()
         ahead = 0
         if now + PING_TOLERANCE_MS >= self._ping_due:
@@ -374,11 +381,11 @@ class Machine:
             return 0
         if self.slot_moves.any_in_progress or self.shard.is_busy:
             return 0
-        if self.myself.is_replica and self.replica_migration.has_orphaned_master:
+        if self.myself.is_replica and self.replica_migration.is_needed:
             return 0
         half = self.settings.node_timeout // 2
-        due = self._ping_due
-        for node in self.state.others():
+        due = min(self._ping_due, self.catalog.deadline)
+        for node in self.gossip.list_watched():
             link = node.link
             if link is None or not link.open or node.flags & (PFAIL | FAIL | HANDSHAKE | NOADDR):
                 return 0
@@ -388,6 +395,8 @@ class Machine:
     def settle(self, now: int) -> None:
         """Decide what follows from the events so far. The caller calls it after each event."""
         self.now = now
+        self.shard.follow_catalog()
+        self.catalog.view.refresh()
         self.manual_failover.announce_pause()
         if self.myself.is_replica:
             self.manual_failover.advance()
@@ -398,6 +407,7 @@ class Machine:
         if self.slot_moves.any_in_progress:
             self.slot_moves.review()
         self.shard.review()
+        self.catalog.review()
         if self._must_broadcast_pong:
             self._must_broadcast_pong = False
             self.gossip.broadcast_pong()
@@ -417,6 +427,7 @@ class Machine:
         if node is not None:
             if node.link is link:
                 node.link = None
+                node.dialed_at = self.now
             if node.inbound is link:
                 node.inbound = None
         self.announcer.detach(link)
@@ -443,6 +454,7 @@ class Machine:
         self.drop_link(node.link)
         self.drop_link(node.inbound)
         self.state.remove(node)
+        self.catalog.view.forget(node)
         self.save()
         self.recheck_state()
 
@@ -497,6 +509,7 @@ class Machine:
         state.close_all_slots()
         state.stale_slots = 0
         self.manual_failover.reset()
+        self.catalog.leave()
         state.unassign_all(self.myself)
         for node in state.others():
             self.remove(node)

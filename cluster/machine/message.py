@@ -26,7 +26,7 @@ rather than rejecting the packet, because a correct node may be relaying bad dat
 from __future__ import annotations
 
 import struct
-from typing import Final
+from typing import Final, NamedTuple
 
 from sentrio.node.protocol.slots import SLOTS
 
@@ -55,6 +55,7 @@ TYPE_NAMES: Final = (
 MFLAG_PAUSED: Final = 1 << 0  # the sender has paused its clients for a manual failover
 MFLAG_FORCEACK: Final = 1 << 1  # a manual failover: vote even if the master is up
 MFLAG_EXT_DATA: Final = 1 << 2  # the sender understands extensions
+MFLAG_SYNC: Final = 1 << 21  # the sender has sync-replication (Sentrio only)
 MFLAG_INTEREST: Final = 1 << 22  # the sender understands PAYLOAD_INTEREST (Sentrio only)
 MFLAG_ADDRESSES: Final = 1 << 23  # the sender understands EXTENSION_ADDRESSES (Sentrio only)
 
@@ -68,6 +69,7 @@ EXTENSION_PORT: Final = 6
 EXTENSION_TLS_PORT: Final = 7
 EXTENSION_ADDRESSES: Final = 0x5E17  # the text of the sender's ClientAddresses
 EXTENSION_DIGEST: Final = 0x5E18  # of the sender's shared table, sent like EXTENSION_ADDRESSES
+EXTENSION_CATALOG: Final = 0x5E19  # a `Publication`, sent like EXTENSION_ADDRESSES
 
 MODULE_ID: Final = b"Sentrio\0"
 PAYLOAD_TABLE: Final = 0
@@ -82,6 +84,7 @@ _HEADER: Final = struct.Struct(">4sIHHHHQQQ40s2048s40s46sH30xHHHB3s")
 _GOSSIP: Final = struct.Struct(">40sII46sHHHH2x")
 _EXTENSION: Final = struct.Struct(">IHxx")
 _FORGOTTEN: Final = struct.Struct(">40sQ")
+_PUBLICATION: Final = struct.Struct(">40sQQ")
 _PORT: Final = struct.Struct(">H6x")
 _LENGTHS: Final = struct.Struct(">II")
 _MODULE: Final = struct.Struct(">8sIB")
@@ -109,6 +112,19 @@ Address = tuple[str, int, int, int]
 
 class Malformed(ValueError):
     """The data is not a packet of this protocol. The text says why."""
+
+
+class Publication(NamedTuple):
+    """The sentinels' decisions that the sender knows of.
+
+    catalog         the ID of its catalog, or ""
+    epoch           that of its copy of the catalog
+    master_epoch    the epoch of its shard's record in which it was promoted; 0: it is no master
+    """
+
+    catalog: str
+    epoch: int
+    master_epoch: int
 
 
 class GossipEntry:
@@ -176,6 +192,7 @@ class Packet:
         "for_valkey",
         "forgotten",
         "digest",
+        "publication",
         "subject",
         "channel",
         "message",
@@ -215,6 +232,7 @@ class Packet:
         # Removed nodes: the name, and for how many seconds gossip about it is to be ignored.
         self.forgotten: list[tuple[str, int]] = []
         self.digest = 0  # of the sender's shared table
+        self.publication: Publication | None = None
 
         # FAIL and UPDATE: the name of the node that they are about. UPDATE: its epoch and slots.
         self.subject = ""
@@ -319,6 +337,10 @@ def _encode_extensions(packet: Packet) -> list[bytes]:
         found.append(_extension(EXTENSION_SHARD, packet.shard.encode()))
     if packet.digest:
         found.append(_extension(EXTENSION_DIGEST, packet.digest.to_bytes(8, "big")))
+    if packet.publication is not None:
+        catalog, epoch, master_epoch = packet.publication
+        data = _PUBLICATION.pack(catalog.encode(), epoch, master_epoch)
+        found.append(_extension(EXTENSION_CATALOG, data))
     if packet.for_valkey:
         found += _encode_for_valkey(packet.client_addresses)
     elif packet.client_addresses:
@@ -465,6 +487,12 @@ def _decode_extension(packet: Packet, type: int, data: bytes) -> None:
         packet.client_addresses = _word(data, _PRINTABLE_BYTES) or ""
     elif type == EXTENSION_DIGEST:
         packet.digest = int.from_bytes(data[:8], "big")
+    elif type == EXTENSION_CATALOG:
+        if len(data) < _PUBLICATION.size:
+            raise Malformed("truncated extension about the catalog")
+        catalog, epoch, master_epoch = _PUBLICATION.unpack_from(data)
+        name = "" if catalog == NO_NAME else _name(catalog)
+        packet.publication = Publication(name, epoch, master_epoch)
     elif type == EXTENSION_IPV4:
         # Redis 8 sends a secret of 40 hexadecimal digits in this type.
         _add_address(packet, "ipv4", _word(data, b"0123456789."))

@@ -83,11 +83,11 @@ class Ownership:
         return True
 
     def hand_over(self, slots: int, owner: ClusterNode) -> None:
-        """Give up slots, as bits, and their keys, because another shard says that it owns them."""
+        """Give up slots, as bits, and their keys, which the catalog has given to another shard."""
         myself = self._state.myself
         self._state.stale_slots |= slots
         self._reassign(slots, owner)
-        claimed = (slot_bits(owner.claims or b"") | slots).bit_count()
+        claimed = (slot_bits(owner.claims or b"") | slot_bits(owner.slots)).bit_count()
         self._follow_slots(owner, myself, slots.bit_count(), claimed, slots)
 
     def _reassign(self, slots: int, owner: ClusterNode) -> None:
@@ -229,6 +229,12 @@ class Ownership:
         if sender.is_master:
             sender.note_claims(packet.slots)
         head = sender if sender.is_master else sender.master
+        if head is not None and self._machine.catalog.view.lists_shard(head):
+            if head.slots != packet.slots:
+                self._machine.catalog.view.invalidate()
+            if self._machine.catalog.view.lists_shard(state.myself):
+                return  # the catalog also keeps the shards' config epochs apart
+            head = None
         # The sender claims slots again that it had stopped claiming, and that this node still
         # assigns to it.
         reclaims = sender.is_master and state.unclaimed & slot_bits(packet.slots) != 0
@@ -279,7 +285,7 @@ class Ownership:
 
     def process_update(self, about: ClusterNode, epoch: int, slots: bytes) -> None:
         """Process an UPDATE: ``about`` owns ``slots`` with that epoch."""
-        if about.config_epoch >= epoch:
+        if about.config_epoch >= epoch or self._machine.catalog.view.lists_shard(about):
             return
         machine = self._machine
         if about.is_replica:

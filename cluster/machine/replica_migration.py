@@ -25,9 +25,12 @@ class ReplicaMigration:
         self._state = machine.state
 
     @property
-    def has_orphaned_master(self) -> bool:
-        """Return whether there is an orphaned master: one that has lost its working replicas."""
-        return self._find_orphan() is not None
+    def is_needed(self) -> bool:
+        """Whether this replica's master can spare a replica, and another master has none."""
+        mine = self._machine.myself.master
+        barrier = self._machine.settings.migration_barrier
+        can_spare = mine is not None and mine.working_replicas > barrier
+        return can_spare and self._find_orphan() is not None
 
     def migrate_if_needed(self) -> None:
         """Migrate to an orphaned master, if there is one and this is the replica to do so."""

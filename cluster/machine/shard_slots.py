@@ -1,15 +1,16 @@
-"""The slots of a shard with synchronous replication: its log decides about them, not gossip.
+"""Which slots a shard with synchronous replication serves.
 
-1. The recorded master logs each change of its slots (:mod:`.slot_table`), and a promotion restores
-   them from the log.
-2. Another node's claim to these slots is only a reason to ask that node. The master gives them up
-   for a committed :class:`OwnershipAnswer`. Otherwise it takes a greater epoch, which corrects the
-   other nodes' views.
-3. The same answer decides an atomic move that has been granted. No timeout does.
-4. A member of the in-sync set leaves its shard by itself only when the log has no slots.
+The sentinels' catalog decides which shard owns a slot (:mod:`.catalog`). The invariant here is that
+**a shard has durably stopped serving a slot before another shard starts.**
 
-`docs/internals/sync-replication.md` has the reasons. Without synchronous replication, nothing here
-acts.
+1. The recorded master logs which slots it serves (:mod:`.slot_table`). Its successor serves those
+   at once, and any others only after it has entered its promotion in the catalog.
+2. Before a master lets the catalog give slots away, it stops serving them and commits that.
+3. It serves them again only when the catalog shows that its offer can no longer be taken.
+4. It gives up no slots for the claim of a node with synchronous replication, which may be deposed.
+5. A member of the in-sync set leaves its shard by itself only when the log has no slots.
+
+`docs/internals/catalog.md` has the reasons. Without synchronous replication, nothing here acts.
 """
 
 from __future__ import annotations
@@ -18,27 +19,16 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-from sentrio.cluster.machine.slot_moves import GRANTED, SlotMove
-from sentrio.cluster.machine.slot_table import SlotTable, format_slots, parse_slots
-from sentrio.cluster.machine.state import (
-    FAIL,
-    MASTER,
-    NOADDR,
-    NOFAILOVER,
-    PFAIL,
-    ClusterNode,
-    random_name,
-    slot_bits,
-)
-from sentrio.node.protocol.slots import find_ranges
+from sentrio.cluster.machine.slot_moves import MAX_GRANT_PAUSE_MS
+from sentrio.cluster.machine.slot_table import SlotTable
+from sentrio.cluster.machine.state import FAIL, MASTER, NOADDR, PFAIL, ClusterNode, slot_bits
 
 if TYPE_CHECKING:
     from sentrio.cluster.machine.machine import Machine
-
-QUERY_INTERVAL_MS: Final = 100  # after a query of a node that has decided nothing
-NO_PEER: Final = "-"  # in a grant, in place of the shard of a target that takes no part
+    from sentrio.node.replication.sync.catalog.messages import CatalogRequest
+    from sentrio.node.replication.sync.catalog.topology import ShardEntry
 
 
 class Membership(Enum):
@@ -58,20 +48,19 @@ class Succession(Enum):
     LOSSY = auto()  # perhaps not the end of the log
 
 
-@dataclass(frozen=True, slots=True)
-class OwnershipAnswer:
-    """A master's committed statement about its shard.
+@dataclass(slots=True, eq=False)
+class Assignment:
+    """Slots, as bits, that an operator has assigned, and that the catalog has yet to confirm.
 
-    shard    its ID. "": the node takes no part in synchronous replication
-    epoch    the master's config epoch
-    slots    those that the shard owns and is not moving away, as bits
-    taken    the names of the last move that it has completed from each other shard
+    node        their new owner, or None to leave them unassigned
+    is_logged   the shard has committed that it no longer serves them
+    is_done     the catalog has confirmed the change
     """
 
-    shard: str
-    epoch: int = 0
-    slots: int = 0
-    taken: tuple[str, ...] = ()
+    slots: int
+    node: ClusterNode | None
+    is_logged: bool = False
+    is_done: bool = False
 
 
 class ShardDriver:
@@ -89,6 +78,26 @@ class ShardDriver:
         """Return the ID of the shard in the record, or ""."""
         return ""
 
+    def master_epoch(self) -> int:
+        """Return the record's epoch in which this node was promoted, or 0 if it is no master."""
+        return 0
+
+    def list_sentinels(self) -> tuple[str, ...]:
+        """Return the addresses of the sentinels, or () without synchronous replication."""
+        return ()
+
+    def send_to_sentinel(self, sentinel: str, request: CatalogRequest) -> None:
+        """Send a request. :meth:`.catalog.client.CatalogClient.receive` gets the response."""
+        raise NotImplementedError
+
+    def voters(self) -> tuple[str, ...]:
+        """Return the IDs of the sentinels that store this master's record."""
+        raise NotImplementedError
+
+    def trusts_sentinels(self) -> bool:
+        """Return whether the configured sentinels store the record, or this node has none."""
+        raise NotImplementedError
+
     def succession(self) -> Succession:
         """Return how this node has become the recorded master."""
         raise NotImplementedError
@@ -101,15 +110,6 @@ class ShardDriver:
         """Call ``then`` as an event once the log so far is committed, unless the node is deposed.
 
         ``is_durable``: sync this node's append-only file first, if it has one.
-        """
-        raise NotImplementedError
-
-    def query(
-        self, node: ClusterNode, names: list[str], then: Callable[[OwnershipAnswer | None], None]
-    ) -> None:
-        """Ask a node for its answer, after which it completes none of the named moves.
-
-        Call ``then`` as an event, with None if there is no answer.
         """
         raise NotImplementedError
 
@@ -135,27 +135,29 @@ class ShardDriver:
 
 
 class ShardSlots:
-    """Keeps the slot table and this node's view of its own slots in agreement.
+    """Keeps the slot table, the catalog and this node's view of its own slots in agreement.
 
-    ``table`` is the one at the end of this node's log, or None if that has none. ``is_serving`` is
-    set from :meth:`begin` to :meth:`end`, while this node writes it.
+    table           the one at the end of this node's log, or None if that has none
+    is_serving      set from :meth:`begin` to :meth:`end`, while this node writes the table
+    is_registered   the catalog has this node's promotion, so no predecessor can change its slots
+    is_decided      that, or no catalog applies: the view now has all slots of the shard
     """
 
     def __init__(self, machine: Machine, driver: ShardDriver) -> None:
         self.driver = driver
         self.table: SlotTable | None = None
         self.is_serving = False
+        self.is_registered = False
+        self.is_decided = False
+        self.assignments: list[Assignment] = []
         # The parts of the table that the cluster's state does not have, while serving.
-        self.taken: dict[str, str] = {}
         self.sent: dict[str, str] = {}
         self.fences: dict[str, str] = {}
         self._machine = machine
         self._state = machine.state
-        self._claimants: dict[ClusterNode, None] = {}  # masters that claim this one's slots
-        self._queried: set[ClusterNode] = set()  # nodes whose answer is awaited
-        self._answered_at: dict[ClusterNode, int] = {}
-        # Counts promotions and gains of slots, each of which makes earlier queries useless.
-        self._gains = 0
+        self._inherited_offer = 0  # slots that a predecessor may have lost, until `is_decided`
+        self._is_unverified = False  # the log may be outdated, until `is_decided`
+        self._withheld_since = 0
         self._next_master: ClusterNode | None = None  # to be followed once the log has no slots
         # This replica's master, if that has no slots and is unreachable, and since when.
         self._lost_master: ClusterNode | None = None
@@ -186,7 +188,55 @@ class ShardSlots:
     @property
     def is_busy(self) -> bool:
         """Whether anything waits for a tick."""
-        return bool(self._claimants) or self._next_master is not None
+        return self.is_waiting or self._next_master is not None
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether slots are not served, or a client waits, until the catalog changes."""
+        if not self.is_serving:
+            return False
+        moves = self._machine.slot_moves
+        is_unsure = self._is_unverified or self._inherited_offer or moves.any_observed
+        if not self.is_decided and is_unsure:
+            return True
+        return bool(self.assignments or moves.list_prepared() or moves.list_overdue())
+
+    @property
+    def released(self) -> int:
+        """The slots, as bits, that an operator has told this master to give up."""
+        slots = 0
+        for assignment in self.assignments:
+            if assignment.node is not self._state.myself:
+                slots |= assignment.slots
+        return slots
+
+    @property
+    def withheld(self) -> int:
+        """The slots, as bits, that this master must not serve, besides granted ones."""
+        if self._is_unverified and self._machine.catalog.is_binding:
+            return slot_bits(self._state.myself.slots)
+        return self.released
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether requests for the withheld slots have waited so long that they are refused."""
+        return 0 < self._withheld_since < self._machine.now - MAX_GRANT_PAUSE_MS
+
+    @property
+    def entry(self) -> ShardEntry | None:
+        """The shard's entry in the catalog, if that has this node's promotion."""
+        entry = self._machine.catalog.view.topology.shards.get(self.driver.shard_id())
+        promotion = (self._state.myself.name, self.driver.master_epoch())
+        return entry if entry and (entry.master, entry.master_epoch) == promotion else None
+
+    def leads(self, shard: str) -> bool:
+        """Return whether this node is the recorded master of a shard."""
+        return shard == self.driver.shard_id() and self.driver.membership() is Membership.MASTER
+
+    def find_protected_slots(self) -> int:
+        """Return the slots, as bits, that only :meth:`follow_catalog` may take from this node."""
+        is_master = self.driver.membership() is Membership.MASTER
+        return slot_bits(self._state.myself.slots) if is_master else 0
 
     def is_sibling(self, node: ClusterNode) -> bool:
         """Return whether a node belongs to this one's shard."""
@@ -200,18 +250,17 @@ class ShardSlots:
         self.is_serving = True
         self._is_confirming = False
         self._rival_epoch = -1
-        self._gains += 1
         self.table = None
         self.record()
-        if self._state.stale_slots:
-            self._machine.driver.delete_keys(self._state.stale_slots)
+        self._machine.catalog.note_promotion()
 
     def end(self) -> None:
         """Note that this node is no longer the recorded master."""
-        self.is_serving = False
-        self._gains += 1
-        self._claimants.clear()
+        self.is_serving = self.is_registered = self.is_decided = self._is_unverified = False
+        self.assignments.clear()
+        self._withheld_since = 0
         self._machine.slot_moves.leave_to_successor()
+        self._machine.slot_moves.apply_pauses()
         self._machine.recheck_state()
 
     def record(self) -> None:
@@ -223,30 +272,30 @@ class ShardSlots:
             return
         self.table = new
         self.driver.append(new.encode() if old is None else new.encode_changes(old))
-        if old is not None and new.owned & ~old.owned:
-            self._gains += 1
-        if old is not None and (lost := old.owned & ~new.owned & new.stale):
+        if old is not None and (lost := (old.owned | old.offered) & new.stale):
             self._machine.driver.delete_keys(lost)
 
     def _describe(self) -> SlotTable:
         state = self._state
-        table = SlotTable(self.driver.shard_id(), slot_bits(state.myself.slots))
-        for move in self._machine.slot_moves.all:
-            if move.state == GRANTED:
-                table.owned |= move.slots
-                if move.is_export:
-                    words = (move.target, move.peer_shard or NO_PEER, format_slots(move.slots))
-                    table.grants[move.name] = " ".join(words)
-        table.stale = state.stale_slots & ~table.owned
+        machine = self._machine
+        mine = slot_bits(state.myself.slots)
+        offered = self.released
+        if machine.catalog.is_binding:
+            offered |= machine.slot_moves.granted
+        table = SlotTable(self.driver.shard_id(), state.catalog, mine & ~offered)
+        table.offered = mine & offered | self._inherited_offer
+        table.stale = state.stale_slots & ~mine
         table.migrating = {str(slot): node.name for slot, node in state.migrating.items()}
         table.importing = {str(slot): node.name for slot, node in state.importing.items()}
-        table.taken, table.sent, table.fences = dict(self.taken), dict(self.sent), dict(self.fences)
+        table.sent, table.fences = dict(self.sent), dict(self.fences)
         return table
 
     def holds(self, slot: int) -> bool:
         """Return whether the keys of a slot must be kept, whatever gossip says."""
         if not self.is_serving:
             return self.is_active
+        if not self.is_decided or self._state.owners[slot] is None:
+            return True
         return self.table is not None and self.table.owned >> slot & 1 != 0
 
     # Promotions.
@@ -264,73 +313,43 @@ class ShardSlots:
         if table is None or table.shard != myself.shard or succession is Succession.FIRST:
             table = SlotTable(myself.shard)
         is_complete = table is self.table and succession is Succession.COMPLETE
-        grants = [self._read_grant(name, text) for name, text in table.grants.items()]
+        machine.catalog.adopt(table.catalog)
+        machine.slot_moves.abandon_grants()
         had = slot_bits(myself.slots)
+        self._inherited_offer = table.offered
         if is_complete:
             state.release(had & ~table.owned)
             state.close_all_slots()
             state.stale_slots = table.stale
-            state.move(table.owned & ~(_join(grants) & self._find_foreign()), myself)
-        else:
-            grants = self._reconcile(table, grants)
+            state.move(table.owned, myself)
+        elif succession is not Succession.FIRST:
+            self._is_unverified = True
+            self._reconcile(table)
         self._restore_open_slots(table)
-        machine.slot_moves.inherit(grants)
         if slot_bits(myself.slots) & ~had:
             myself.gained_at = machine.now
             machine.ownership.bump_epoch()
-        if not is_complete and succession is not Succession.FIRST:
-            machine.ownership.verify_with_data(
-                machine.driver.find_nonempty_slots(-1) & ~_join(grants)
-            )
+        machine.slot_moves.apply_pauses()
+        machine.catalog.view.invalidate()
         machine.save()
         machine.recheck_state()
         machine.schedule_pong_broadcast()
 
-    def _read_grant(self, name: str, text: str) -> SlotMove:
-        target, shard, slots = text.split()
-        return self._make_grant(name, parse_slots(slots), target, "" if shard == NO_PEER else shard)
-
-    def _make_grant(self, name: str, slots: int, target: str, shard: str) -> SlotMove:
-        move = SlotMove(name, True, find_ranges(slots), self._state.myself.name, target)
-        move.peer_shard = shard
-        return move
-
-    def _reconcile(self, table: SlotTable, grants: list[SlotMove]) -> list[SlotMove]:
-        """Combine the view with a table that may be older or newer. Return the undecided grants.
-
-        Slots of the table that the view assigns to another shard count as granted to that shard.
-        So it is asked, and a loss here does not take slots away from it.
-        """
+    def _reconcile(self, table: SlotTable) -> None:
+        """Combine the view with a table that may be older or newer, until the catalog decides."""
         state = self._state
         myself = state.myself
-        # A grant from before the first record is in no table.
-        running = [move for move in self._machine.slot_moves.all if move.state == GRANTED]
-        grants += [move for move in running if move.is_export and move.name not in table.grants]
         for node in state.masters():
-            slots = slot_bits(node.slots) & table.owned & ~_join(grants)
-            if node is myself or not slots:
-                continue
-            if self.is_sibling(node):
-                state.move(slots & ~state.unclaimed, myself)
-            elif node.flags & NOFAILOVER:
-                name = random_name(self._machine.random)
-                grants.append(self._make_grant(name, slots, node.name, node.shard))
+            if node is not myself and self.is_sibling(node):
+                state.move(slot_bits(node.slots) & table.owned & ~state.unclaimed, myself)
         if self.driver.has_aof():
             state.release(slot_bits(myself.slots) & table.stale)
+        self._inherited_offer |= table.owned & ~slot_bits(myself.slots)
         state.stale_slots |= table.stale & ~slot_bits(myself.slots)
-        return grants
-
-    def _find_foreign(self) -> int:
-        """Return the slots that this node assigns to other shards."""
-        slots = 0
-        for node in self._state.masters():
-            if not self.is_sibling(node):
-                slots |= slot_bits(node.slots)
-        return slots
 
     def _restore_open_slots(self, table: SlotTable) -> None:
         state = self._state
-        self.taken, self.sent, self.fences = dict(table.taken), dict(table.sent), dict(table.fences)
+        self.sent, self.fences = dict(table.sent), dict(table.fences)
         for slot, name in table.migrating.items():
             if state.owners[int(slot)] is state.myself:
                 state.migrating[int(slot)] = self._find_peer(name)
@@ -350,100 +369,131 @@ class ShardSlots:
             self._state.add(node)
         return node
 
+    # The catalog.
+
+    def assign(self, slots: int, node: ClusterNode | None) -> Assignment:
+        """Have the catalog give slots, as bits, to a node's shard, or to none.
+
+        This master must be registered. It may take any slots, but give away only its own.
+        """
+        assert self.is_registered
+        for earlier in self.assignments:
+            if earlier.node is None:
+                earlier.slots &= ~slots
+        assignment = Assignment(slots, node)
+        self.assignments.append(assignment)
+        if node is not self._state.myself:
+            self._machine.slot_moves.apply_pauses()
+            self.driver.confirm(partial(setattr, assignment, "is_logged", True), is_durable=True)
+        return assignment
+
+    def follow_catalog(self) -> None:
+        """Make this master's slots those of its entry in the catalog. Called after each event."""
+        machine = self._machine
+        if not self.is_serving or self._state.myself.is_replica or machine.driver.is_busy():
+            return
+        entry = self.entry
+        self.is_registered = entry is not None
+        if entry is not None:
+            self._adopt_slots(entry)
+            machine.slot_moves.settle_grants(entry)
+        was_decided = self.is_decided
+        self.is_decided = self.is_registered or not machine.catalog.is_binding
+        if self.is_decided and not was_decided:
+            self._dispose_of_foreign_keys()
+        withheld = self.withheld
+        if withheld or self._withheld_since:
+            self._withheld_since = (self._withheld_since or machine.now) if withheld else 0
+            machine.slot_moves.apply_pauses()
+
+    def leave_catalog(self) -> None:
+        """Note that no catalog decides on the slots any more."""
+        self.is_registered = False
+        self.assignments.clear()
+        self._machine.slot_moves.continue_without_catalog()
+
+    def _adopt_slots(self, entry: ShardEntry) -> None:
+        machine = self._machine
+        state = self._state
+        myself = state.myself
+        if myself.config_epoch < entry.config_epoch:
+            myself.config_epoch = entry.config_epoch
+            state.current_epoch = max(state.current_epoch, entry.config_epoch)
+            machine.save()
+        if self.assignments:
+            self._end_assignments(entry)
+        mine = slot_bits(myself.slots)
+        if mine == entry.slots:
+            return
+        view = machine.catalog.view
+        for name, other in view.topology.shards.items():
+            if other is not entry and (lost := other.slots & mine):
+                self._give_up(lost, view.find_head(name))
+        # The planner releases the slots that a master without synchronous replication has won.
+        if gained := entry.slots & ~mine & ~view.find_foreign_slots():
+            state.move(gained, myself)
+            for slot in [slot for slot in state.importing if gained >> slot & 1]:
+                del state.importing[slot]
+            myself.gained_at = machine.now
+            machine.save()
+            machine.recheck_state()
+
+    def _end_assignments(self, entry: ShardEntry) -> None:
+        state = self._state
+        for assignment in list(self.assignments):
+            slots, node = assignment.slots, assignment.node
+            if entry.slots & slots != (slots if node is state.myself else 0):
+                continue
+            assignment.is_done = True
+            self.assignments.remove(assignment)
+            slots &= slot_bits(state.myself.slots)
+            if node is None:
+                state.release(slots)
+                self._machine.save()
+                self._machine.recheck_state()
+            elif node is not state.myself and slots:
+                self._give_up(slots, node if node.name in state.nodes and node.is_master else None)
+
+    def _give_up(self, slots: int, owner: ClusterNode | None) -> None:
+        """Stop serving slots, as bits, that another shard owns. Its master may be unknown."""
+        machine = self._machine
+        machine.catalog.view.invalidate()
+        if owner is not None:
+            machine.ownership.hand_over(slots, owner)
+            return
+        self._state.release(slots)
+        self._state.stale_slots |= slots
+        for slot in [slot for slot in self._state.migrating if slots >> slot & 1]:
+            del self._state.migrating[slot]
+        machine.save()
+        machine.recheck_state()
+
+    def _dispose_of_foreign_keys(self) -> None:
+        """Delete the keys of the slots that the shard turns out to have lost."""
+        machine = self._machine
+        state = self._state
+        state.stale_slots |= self._inherited_offer & ~slot_bits(state.myself.slots)
+        self._inherited_offer = 0
+        machine.catalog.view.invalidate()
+        if self._is_unverified:
+            self._is_unverified = False
+            machine.catalog.view.refresh()
+            used = machine.driver.find_nonempty_slots(-1)
+            others = machine.catalog.view.topology.slots & ~state.find_assigned()
+            machine.ownership.verify_with_data(used & ~others)
+            machine.slot_moves.apply_pauses()
+        if state.stale_slots:
+            machine.save()
+            machine.driver.delete_keys(state.stale_slots)
+
     # Claims of other nodes.
 
     def withhold(self, claimant: ClusterNode, slots: int) -> int:
-        """Return which of the slots that a claim would win stay this master's for now."""
-        if self.driver.membership() is not Membership.MASTER:
+        """Return which of the slots that a claim would win stay with their owner."""
+        view = self._machine.catalog.view
+        if not view.takes_part(claimant) and not self.is_sibling(claimant):
             return 0
-        kept = slots & slot_bits(self._state.myself.slots)
-        if not kept or self.is_sibling(claimant):
-            return kept
-        if not claimant.flags & NOFAILOVER:
-            return 0  # nodes with synchronous replication always have the flag
-        # Granted slots are not served anyway, and clients should go to the target at once.
-        kept &= ~self._machine.slot_moves.granted
-        if kept:
-            self._claimants[claimant] = None
-        return kept
-
-    def answer(self, names: list[str]) -> OwnershipAnswer:
-        """Return the answer to a query, which must not be sent before the log is committed."""
-        moves = self._machine.slot_moves
-        for move in moves.active():
-            if move.name in names and not move.is_export:
-                moves.fail(move, "The source has stopped waiting for the failover")
-        self.record()
-        slots = self._describe().owned & ~moves.granted
-        for slot in self._state.migrating:
-            slots &= ~(1 << slot)
-        epoch = self._state.myself.config_epoch
-        return OwnershipAnswer(self.driver.shard_id(), epoch, slots, tuple(self.taken.values()))
-
-    def _send_queries(self) -> None:
-        state = self._state
-        now = self._machine.now
-        grants = self._machine.slot_moves.list_undecided()
-        nodes = dict(self._claimants)
-        for move in grants:
-            for node in state.others():
-                is_peer = node.shard == move.peer_shard or node.name == move.target
-                if node.is_master and (is_peer or slot_bits(node.slots) & move.slots):
-                    nodes[node] = None
-        self._answered_at = {
-            node: at for node, at in self._answered_at.items() if now - at < QUERY_INTERVAL_MS
-        }
-        for node in nodes:
-            if node not in self._queried and node not in self._answered_at:
-                self._claimants.pop(node, None)
-                self._queried.add(node)
-                names = [move.name for move in grants]
-                self.driver.query(node, names, partial(self._receive, node, grants, self._gains))
-
-    def _receive(
-        self, node: ClusterNode, grants: list[SlotMove], gains: int, answer: OwnershipAnswer | None
-    ) -> None:
-        self._queried.discard(node)
-        if not self.is_serving or self._state.find(node.name) is not node:
-            return
-        if gains != self._gains:
-            self._claimants[node] = None  # the answer may predate a move from there to here
-            return
-        myself = self._state.myself
-        before = (myself.slots, self._machine.slot_moves.granted)
-        if answer is not None:
-            for move in grants:
-                self._decide(move, node, answer)
-            self._give_up(node, answer)
-        if before == (myself.slots, self._machine.slot_moves.granted):
-            self._answered_at[node] = self._machine.now
-        contested = slot_bits(node.claims or b"") & slot_bits(myself.slots)
-        if contested & ~self._machine.slot_moves.granted:
-            self._rival_epoch = max(self._rival_epoch, node.config_epoch)
-
-    def _decide(self, move: SlotMove, node: ClusterNode, answer: OwnershipAnswer) -> None:
-        moves = self._machine.slot_moves
-        if move.state != GRANTED:
-            return
-        if move.name in answer.taken or answer.slots & move.slots:
-            moves.complete_export(move, node)
-        elif answer.shard == move.peer_shard:
-            moves.keep_slots(move, "The target has not taken the slots")
-        elif not answer.shard and node.shard == move.peer_shard:
-            move.peer_shard = ""  # it has been switched off there
-
-    def _give_up(self, node: ClusterNode, answer: OwnershipAnswer) -> None:
-        """Let another shard have the slots that it owns, too."""
-        myself = self._state.myself
-        slots, epoch = answer.slots, answer.epoch
-        if not answer.shard:
-            slots, epoch = slot_bits(node.claims or b""), node.config_epoch
-        if epoch <= myself.config_epoch:
-            # Unless they were migrating, an operator has assigned them twice. Epochs decide that.
-            slots &= sum(1 << slot for slot in self._state.migrating)
-        slots &= slot_bits(myself.slots)
-        if slots:
-            self._machine.ownership.hand_over(slots, node)
+        return slots & (view.topology.slots | self.find_protected_slots())
 
     # Roles.
 
@@ -474,7 +524,6 @@ class ShardSlots:
         if self.is_serving:
             self._follow_peers()
             self.record()
-            self._send_queries()
             self._review_master()
         elif membership is not Membership.MASTER:
             self._review_follower()
@@ -591,11 +640,3 @@ class ShardSlots:
                 state.move(1 << slot, source)
                 machine.save()
                 machine.recheck_state()
-
-
-def _join(moves: list[SlotMove]) -> int:
-    """Return the slots of these moves, as bits."""
-    slots = 0
-    for move in moves:
-        slots |= move.slots
-    return slots

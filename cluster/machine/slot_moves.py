@@ -20,10 +20,12 @@ by both.
 A target's replicas, and its append-only file, get ESTABLISH and all commands as well. FINISH tells
 them the result. If the target fails, restarts or becomes a replica before that, the move fails.
 
-With synchronous replication (:mod:`.shard_slots`), the source commits its grant before it sends it,
-and the target commits that it has taken the slots before it claims them. Each names its shard, by
-``CAPA in-sync <shard>`` before REQUEST-FAILOVER and FAILOVER-GRANTED. If both do, only the answer
-of the target's shard ends the export.
+Between two shards with synchronous replication, the sentinels' catalog decides instead, and no
+timeout does (:mod:`.shard_slots`). Each side sends ``CAPA in-sync <shard> <epoch> <catalog>``
+before REQUEST-FAILOVER and FAILOVER-GRANTED. The source commits that it has stopped serving the
+slots before it grants them. The target commits their keys, and then has the catalog transfer them,
+unless the source's entry has a later *fence* than the grant's epoch. A source that has waited too
+long, or its successor, sets such a fence, and then reads the outcome from the catalog.
 """
 
 from __future__ import annotations
@@ -35,6 +37,7 @@ from sentrio.cluster.machine.state import FAIL, PFAIL, ClusterNode, random_name,
 
 if TYPE_CHECKING:
     from sentrio.cluster.machine.machine import Machine
+    from sentrio.node.replication.sync.catalog.topology import CatalogTopology, ShardEntry
 
 # States of an export, in order.
 CONNECTING: Final = "connecting"
@@ -69,15 +72,15 @@ LOST: Final = (
 GRANT_TIMEOUT_MS: Final = 5_000
 """How long a target waits for FAILOVER-GRANTED, and how long a source waits for the request."""
 ACK_INTERVAL_MS: Final = 1_000
-QUERY_DELAY_MS: Final = 1_000
-"""How long a source with synchronous replication waits for the target before it asks its shard."""
+REVOCATION_DELAY_MS: Final = 2_000
+"""How long a source with synchronous replication waits for the target before it revokes a grant."""
 MAX_GRANT_PAUSE_MS: Final = 3_000
 """How long it postpones requests for granted slots. Then it refuses them."""
 IN_SYNC: Final = "in-sync"
 NOT_WRITABLE: Final = "The {0} cannot commit the change. See sync_state in its INFO"
-UNDECIDED: Final = (
-    "Waiting for the target's shard. If that is lost for good, CLUSTER SETSLOT <slot> STABLE keeps "
-    "the slots here"
+UNDECIDED: Final = "Waiting for a majority of the sentinels, which decides who owns the slots"
+NOT_LISTED: Final = (
+    "The sentinels' catalog does not list both shards. See cluster_catalog_* in their CLUSTER INFO"
 )
 
 
@@ -109,6 +112,9 @@ class SlotMove:
         self.subscribers = 0  # of an import: the subscriptions that routers had at the source
         # With synchronous replication:
         self.peer_shard = ""  # the other side's shard; "": it takes no part
+        self.peer_catalog = ""
+        self.grant_epoch = 0  # the source's epoch of the catalog when it granted the slots
+        self.is_prepared = False  # the target has committed all keys
         self.is_requested = False  # the target has sent REQUEST-FAILOVER
         self.is_lost = False  # the connection has closed after the grant
 
@@ -135,6 +141,14 @@ class SlotMove:
         return (
             f"{{name: {self.name}, operation: {kind}, {role}_node_id: {other}, slots: {self.text}}}"
         )
+
+
+def is_grant_valid(move: SlotMove, topology: CatalogTopology) -> bool:
+    """Return whether a catalog allows the target of a granted import to take the slots."""
+    source = topology.shards.get(move.peer_shard)
+    return (
+        source is not None and source.fence <= move.grant_epoch and not move.slots & ~source.slots
+    )
 
 
 class MoveRefused(Exception):
@@ -261,17 +275,31 @@ class SlotMoves:
                 slots |= move.slots
         return slots
 
-    def list_undecided(self) -> list[SlotMove]:
-        """Return the granted exports about which the target's shard has to be asked."""
+    @property
+    def withheld(self) -> int:
+        """The slots, as bits, that this master does not serve because another may own them."""
+        return self.granted | self._machine.shard.withheld
+
+    @property
+    def any_observed(self) -> bool:
+        """Whether an import of a former master, or from before a restart, is unresolved."""
+        return any(move.state == OBSERVED for move in self.all)
+
+    def list_overdue(self) -> list[SlotMove]:
+        """Return the exports whose grants are to be revoked in the catalog."""
         now = self._machine.now
         return [
             move
             for move in self.all
-            if move.is_export
-            and move.state == GRANTED
+            if move.state == GRANTED
+            and move.is_export
             and move.peer_shard
-            and (move.is_lost or now - move.updated > QUERY_DELAY_MS)
+            and (move.is_lost or now - move.updated > REVOCATION_DELAY_MS)
         ]
+
+    def list_prepared(self) -> list[SlotMove]:
+        """Return the imports that only wait for the catalog to transfer their slots."""
+        return [move for move in self.all if move.state == GRANTED and move.is_prepared]
 
     @property
     def exported(self) -> int:
@@ -453,7 +481,9 @@ class SlotMoves:
             self.driver.prepare(move)
             return
         elif word == "PAUSED" and move.state == WAITING_FOR_PAUSED:
-            self._send_with_shard(move, "REQUEST-FAILOVER")
+            if self._machine.shard.is_registered:
+                self._send_shard(move)
+            self.driver.send_message(move, "REQUEST-FAILOVER")
             self._set_state(move, REQUESTED)
             return
         elif word == "FAILOVER-GRANTED" and move.state == REQUESTED:
@@ -471,33 +501,37 @@ class SlotMoves:
         if shard.is_frozen:
             self.fail(move, NOT_WRITABLE.format("source"))
             return
+        target = self._state.find(move.target)
+        is_peer = target is not None and machine.catalog.view.takes_part(target)
         if not shard.is_serving:
             move.peer_shard = ""
-        elif move.peer_shard and any(
-            other.is_export and other.state == GRANTED and other.peer_shard == move.peer_shard
-            for other in self.all
-        ):
-            return  # one at a time, so that the target has to remember only the last one
-        target = self._state.find(move.target)
+        elif move.peer_shard or is_peer:
+            if not move.peer_shard or move.peer_catalog != self._state.catalog:
+                self.fail(move, NOT_LISTED)
+                return
+            if not shard.is_registered:
+                machine.catalog.expedite()
+                return
+            move.grant_epoch = machine.catalog.epoch
         if target is not None:
             # If these slots have come from there, its claims to them are valid again.
             target.transferred_slots &= ~move.slots
         self._set_state(move, GRANTED)
         if shard.is_serving:
-            self._apply_pauses()
+            self.apply_pauses()
             shard.driver.confirm(lambda: self._send_grant(move), is_durable=True)
         else:
             self._send_grant(move)
 
     def _send_grant(self, move: SlotMove) -> None:
         if move.state == GRANTED:
-            self._send_with_shard(move, "FAILOVER-GRANTED")
+            if move.peer_shard:
+                self._send_shard(move)
+            self.driver.send_message(move, "FAILOVER-GRANTED")
 
-    def _send_with_shard(self, move: SlotMove, word: str) -> None:
-        shard = self._machine.shard
-        if shard.is_serving:
-            self.driver.send_message(move, "CAPA", IN_SYNC, shard.driver.shard_id())
-        self.driver.send_message(move, word)
+    def _send_shard(self, move: SlotMove) -> None:
+        words = (self._machine.shard.driver.shard_id(), str(move.grant_epoch), self._state.catalog)
+        self.driver.send_message(move, "CAPA", IN_SYNC, *words)
 
     def prepared(self, move: SlotMove, now: int) -> None:
         """Let the source postpone writes to the slots, once this node is able to take them."""
@@ -512,18 +546,20 @@ class SlotMoves:
         if move.state == WAITING_TO_PAUSE and self.driver.is_caught_up(move):
             self._set_state(move, PAUSED)
             move.paused_at = move.updated
-            self._apply_pauses()
+            self.apply_pauses()
             self.driver.send_message(move, "PAUSED")
 
-    def _apply_pauses(self) -> None:
-        is_active = self._machine.shard.is_active
-        slots = refused = 0
+    def apply_pauses(self) -> None:
+        """Postpone or refuse the requests for the slots that are being handed over."""
+        shard = self._machine.shard
+        slots = shard.withheld
+        refused = slots if shard.is_overdue else 0
         for move in self.all:
             if move.is_export and move.state in (PAUSED, GRANTED):
                 slots |= move.slots
                 if move.message == UNDECIDED:
                     refused |= move.slots
-        self.driver.withhold(self.granted if is_active else refused, refused)
+        self.driver.withhold(self.withheld if shard.is_active else refused, refused)
         self.driver.pause(slots & ~refused)
 
     def _take_over(self, move: SlotMove) -> None:
@@ -540,15 +576,40 @@ class SlotMoves:
             return
         self._set_state(move, GRANTED)
         if not shard.is_serving:
-            self._complete_import(move)
+            self._claim(move)
+            return
+        shard.driver.confirm(lambda: self._note_committed(move), is_durable=True)
+
+    def _note_committed(self, move: SlotMove) -> None:
+        if move.state != GRANTED:
             return
         if move.peer_shard:
-            shard.taken[move.peer_shard] = move.name
-        shard.driver.confirm(lambda: self._complete_import(move), is_durable=True)
+            move.is_prepared = True
+        else:
+            self._claim(move)
+
+    def settle_grants(self, entry: ShardEntry) -> None:
+        """End the granted moves that the catalog has decided. ``entry`` is this shard's."""
+        catalog = self._machine.catalog
+        topology = catalog.view.topology
+        for move in [move for move in self.all if move.state == GRANTED and move.peer_shard]:
+            if move.is_export:
+                if not move.slots & slot_bits(self._state.myself.slots):
+                    self._succeed(move)
+                elif entry.fence > move.grant_epoch:
+                    self._end(move, "The target has not taken the slots")
+            elif not move.slots & ~entry.slots:
+                self._complete_import(move)
+            elif catalog.epoch >= move.grant_epoch and not is_grant_valid(move, topology):
+                self._end(move, "The source has revoked its grant")
+
+    def _claim(self, move: SlotMove) -> None:
+        """Take the slots by Redis's rules."""
+        self._machine.ownership.take_slots(move.slots, self._state.find(move.source))
+        self._complete_import(move)
 
     def _complete_import(self, move: SlotMove) -> None:
         machine = self._machine
-        machine.ownership.take_slots(move.slots, self._state.find(move.source))
         machine.log(
             "notice",
             f"Slot migration {move.title} completed successfully. This node is now the owner of "
@@ -566,12 +627,15 @@ class SlotMoves:
         if move.has_ended or move.state == CLEANING:
             return
         if move.state == GRANTED and (not move.is_export or move.peer_shard):
-            return  # the log of the target's shard decides
+            return  # the catalog decides, or the target's commit
+        self._end(move, message, final_state)
+
+    def _end(self, move: SlotMove, message: str, final_state: str = FAILED) -> None:
         move.message = message
         self.driver.disconnect(move)
         if move.is_export:
             self._set_state(move, final_state)
-            self._apply_pauses()
+            self.apply_pauses()
         else:
             move.final_state = final_state
             self._set_state(move, CLEANING)
@@ -636,7 +700,7 @@ class SlotMoves:
                 if now - move.updated > MAX_GRANT_PAUSE_MS and move.message != UNDECIDED:
                     move.message = UNDECIDED
                     self._machine.log("warning", f"Slot migration {move.title}: {UNDECIDED}")
-                    self._apply_pauses()
+                    self.apply_pauses()
             elif state == GRANTED and now - move.updated > 2 * GRANT_TIMEOUT_MS:
                 self._resolve_grant(move)
             elif state != GRANTED and now - move.last_received_at > self.timeout:
@@ -667,37 +731,23 @@ class SlotMoves:
             return
         reaches_majority = self._state.up and not self._machine.failures.is_in_minority
         if target is None or (target.flags & (FAIL | PFAIL) and reaches_majority):
-            self.keep_slots(move, NOT_CLAIMED)
+            self._keep_slots(move)
         elif not move.probed_at:
             if target.link is not None and target.link.open:
                 self._machine.gossip.ping(target.link, PING)
                 move.probed_at = self._machine.now
         elif not target.ping_sent:
-            self.keep_slots(move, NOT_CLAIMED)
+            self._keep_slots(move)
 
-    def keep_slots(self, move: SlotMove, reason: str) -> None:
+    def _keep_slots(self, move: SlotMove) -> None:
         """End a granted export, and serve its slots again."""
-        if move.peer_shard:
-            self._state.move(move.slots, self._state.myself)  # a deposed target may claim them
-            self._machine.recheck_state()
         self._machine.log(
             "warning",
             f"The target of slot migration {move.title} has not claimed the slots in time. This "
             "node keeps them.",
         )
         self._machine.ownership.bump_epoch_past_next()
-        self._abandon(move, reason)
-
-    def _abandon(self, move: SlotMove, reason: str) -> None:
-        """Fail a granted export, which :meth:`fail` leaves to the target's shard."""
-        move.peer_shard = ""
-        self.fail(move, reason)
-
-    def complete_export(self, move: SlotMove, owner: ClusterNode) -> None:
-        """End a granted export, because the shard of ``owner`` says that it has succeeded."""
-        if mine := move.slots & slot_bits(self._state.myself.slots):
-            self._machine.ownership.hand_over(mine, owner)
-        self._succeed(move)
+        self._end(move, NOT_CLAIMED)
 
     def _succeed(self, move: SlotMove) -> None:
         if self._state.myself.is_master:
@@ -706,39 +756,35 @@ class SlotMoves:
             self._machine.save()
         move.message = ""
         self._set_state(move, SUCCESS)
-        self._apply_pauses()
+        self.apply_pauses()
         self.driver.disconnect(move)
 
     def leave_to_successor(self) -> None:
         """Stop deciding about moves, because this node is no longer its shard's recorded master."""
-        is_switched_off = not self._machine.shard.is_active
+        if not self._machine.shard.is_active:
+            self.continue_without_catalog()
+            return
         for move in self.active():
             if move.state in (CLEANING, OBSERVED):
                 continue
-            if is_switched_off:
-                if move.state == GRANTED and not move.is_export:
-                    self._complete_import(move)
-                move.peer_shard = ""
-            elif not move.is_export:
+            if not move.is_export:
                 self.driver.disconnect(move)
                 self._set_state(move, OBSERVED)
             elif move.state != GRANTED:
                 self.fail(move, FAILING_OVER.format("source"))
 
-    def inherit(self, grants: list[SlotMove]) -> None:
-        """Make these the granted exports, which the log of a promoted node has left undecided."""
-        names = {move.name for move in grants}
+    def continue_without_catalog(self) -> None:
+        """Let Redis's rules end the granted moves."""
         for move in self.active():
-            if move.is_export and move.state == GRANTED and move.name not in names:
-                self._abandon(move, FAILING_OVER.format("source"))
-        for move in grants:
-            for old in [old for old in self.all if old.name == move.name]:
-                self.driver.disconnect(old)
-                self.all.remove(old)
-            self._add(move)
-            move.state = GRANTED
-            move.is_lost = True
-        self._apply_pauses()
+            move.peer_shard = ""
+            if move.state == GRANTED and not move.is_export:
+                self._claim(move)
+
+    def abandon_grants(self) -> None:
+        """End the granted exports of an earlier term as master. The slot table has their slots."""
+        for move in self.active():
+            if move.is_export and move.state == GRANTED:
+                self._end(move, FAILING_OVER.format("source"))
 
     def review(self) -> None:
         """End moves that a change of owners or roles has decided. Called after each event."""
@@ -749,14 +795,14 @@ class SlotMoves:
             if move.state == CLEANING:
                 continue
             if move.state == OBSERVED:
-                is_undecided = shard.is_frozen or move.slots & self.granted
+                is_undecided = shard.is_active and not shard.is_decided
                 if myself.is_master and not self.driver.is_loading() and not is_undecided:
                     self._resolve_inherited_import(move)
                 continue
             if move.state == GRANTED and (not move.is_export or move.peer_shard):
                 if myself.is_master or not move.is_export:
-                    continue  # the log decides, or the target's shard
-                self._abandon(move, FAILING_OVER.format("source"))
+                    continue  # the catalog decides, or the target's commit
+                self._end(move, FAILING_OVER.format("source"))
                 continue
             if move.state == PAUSED and move.is_requested and myself.is_master:
                 self._grant(move)

@@ -10,22 +10,22 @@ import json
 from dataclasses import dataclass, field
 from typing import Final
 
-from sentrio.node.protocol.slots import find_ranges, parse_range
+from sentrio.node.protocol.slots import format_slots, parse_slots
 
-SLOT_SETS: Final = ("owned", "stale")
-MAPS: Final = ("migrating", "importing", "grants", "taken", "sent", "fences")
+SLOT_SETS: Final = ("owned", "offered", "stale")
+MAPS: Final = ("migrating", "importing", "sent", "fences")
 
 
 @dataclass(slots=True)
 class SlotTable:
     """One shard's slots. Sets of slots are integers, in which bit n stands for slot n.
 
-    owned       the shard's slots, including those that it has granted with an unknown outcome
+    catalog     the ID of the catalog that decides on the shard's slots, or ""
+    owned       the slots that the shard serves
+    offered     those that it has stopped serving, so that the catalog may give them to another
     stale       see ``State.stale_slots``
     migrating   by slot, the ID of the node to which it moves key by key
     importing   by slot, the ID of the node from which it does
-    grants      by the name of an atomic move: its target, the target's shard, and the slots
-    taken       by a source's shard, the name of the last move from there that this shard completed
     sent        as keys, "database key" for each key of which MIGRATE may have left a copy
     fences      by a source's shard, the greatest fencing token that its MIGRATE has presented
 
@@ -37,19 +37,19 @@ class SlotTable:
     """
 
     shard: str
+    catalog: str = ""
     owned: int = 0
+    offered: int = 0
     stale: int = 0
     migrating: dict[str, str] = field(default_factory=dict)
     importing: dict[str, str] = field(default_factory=dict)
-    grants: dict[str, str] = field(default_factory=dict)
-    taken: dict[str, str] = field(default_factory=dict)
     sent: dict[str, str] = field(default_factory=dict)
     fences: dict[str, str] = field(default_factory=dict)
 
     @property
     def has_slots(self) -> bool:
         """Whether the shard may have the only copy of any keys."""
-        return bool(self.owned or self.importing)
+        return bool(self.owned or self.offered or self.importing)
 
     def encode(self) -> bytes:
         """Return an entry with the whole table."""
@@ -60,7 +60,7 @@ class SlotTable:
         return _dump(self._list_changes(old))
 
     def _list_changes(self, old: SlotTable) -> dict[str, object]:
-        changes: dict[str, object] = {}
+        changes: dict[str, object] = {"catalog": self.catalog != old.catalog and self.catalog}
         for name in SLOT_SETS:
             had, has = getattr(old, name), getattr(self, name)
             changes[f"+{name}"] = format_slots(has & ~had)
@@ -80,6 +80,7 @@ def apply_entry(table: SlotTable | None, entry: bytes) -> SlotTable | None:
             table = SlotTable(changes["shard"])
         if table is None:
             return None
+        table.catalog = changes.get("catalog", table.catalog)
         for name in SLOT_SETS:
             slots = getattr(table, name) | parse_slots(changes.get(f"+{name}", ""))
             setattr(table, name, slots & ~parse_slots(changes.get(f"-{name}", "")))
@@ -93,20 +94,6 @@ def apply_entry(table: SlotTable | None, entry: bytes) -> SlotTable | None:
     except (TypeError, AttributeError) as error:
         raise ValueError(str(error)) from None
     return table
-
-
-def format_slots(slots: int) -> str:
-    """Return a set of slots as ``0-5,7-7``."""
-    return ",".join([f"{first}-{last}" for first, last in find_ranges(slots)])
-
-
-def parse_slots(text: str) -> int:
-    """Return the set of slots that :func:`format_slots` has described. Raises ValueError."""
-    slots = 0
-    for part in text.split(",") if text else ():
-        first, last = parse_range(part)
-        slots |= (1 << last + 1) - (1 << first)
-    return slots
 
 
 def _dump(changes: dict[str, object]) -> bytes:

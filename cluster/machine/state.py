@@ -40,6 +40,7 @@ NOFAILOVER: Final = 1 << 9
 EXTENSIONS: Final = 1 << 10
 VALKEY: Final = 1 << 11  # set by Valkey's nodes, which can take a message with a shorter header
 ADDRESSES: Final = 1 << 16  # known by MFLAG_ADDRESSES; not a flag on the bus
+SYNC: Final = 1 << 17  # known by MFLAG_SYNC; not a flag on the bus
 
 NO_ADDRESS: Final[Address] = ("", 0, 0, 0)
 
@@ -136,6 +137,8 @@ class ClusterNode:
         self.ping_sent = 0
         self.pong_received = 0  # when this node, or one that reported it, last received a pong
         self.data_received = 0  # when the last packet of any type was received
+        self.dialed_at = 0  # when a link to the node was last begun or lost
+        self.used_at = 0  # when a packet other than a ping or pong was last sent on that link
         self.failed_at = 0  # when FAIL was last set
         self.voted_at = 0  # when this node last voted for a replica of this master
         self.orphaned_at = 0  # when this master was found to be orphaned; 0: it is not
@@ -282,6 +285,9 @@ class State:
         # The epoch in which this node last voted. It votes once in an epoch.
         self.last_vote_epoch = 0
 
+        # The ID of the catalog in which the sentinels describe this cluster, or "".
+        self.catalog = ""
+
         # Names of removed nodes, and until when gossip about them is ignored.
         self.forgotten: dict[str, int] = {}
 
@@ -345,6 +351,13 @@ class State:
 
     def masters(self) -> list[ClusterNode]:
         return [node for node in self.nodes.values() if node.is_master]
+
+    def find_assigned(self) -> int:
+        """Return the slots that have an owner, as bits."""
+        slots = 0
+        for node in self.nodes.values():
+            slots |= slot_bits(node.slots)
+        return slots
 
     def count_failing(self) -> tuple[int, int]:
         """Return the number of slots whose owner is FAIL, and of those whose owner is PFAIL."""

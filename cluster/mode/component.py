@@ -22,6 +22,7 @@ from sentrio.cluster.machine.state import (
     random_name,
 )
 from sentrio.cluster.mode.bus import Bus
+from sentrio.cluster.mode.catalog_changes import CatalogChanges
 from sentrio.cluster.mode.config_file import (
     ClusterConfigFile,
     Corrupt,
@@ -129,6 +130,7 @@ class ClusterMode(Component, ClusterDriver):
         self.bus = Bus(server.tls.to_nodes, server.tls.admit_node, self._log, self.now, self.settle)
         self.migration = SlotMigration(server, self, node)
         self.shard_log = ShardLog(server, self, node)
+        self.changes = CatalogChanges(server, self)
         random = self.engine.keyspace.random
         self.machine = Machine(state, settings, self, self.migration, random, self.shard_log)
         self.transactions = ShardTransactions(server, self, node)
@@ -234,7 +236,7 @@ class ClusterMode(Component, ClusterDriver):
             not (replica.data_received or replica.suspect or replica.failed)
             for replica in myself.replicas
         )
-        has_slots = has_slots or self.shard_log.first_import_at != 0
+        has_slots = has_slots or self.changes.first_slot_at != 0
         self.sync.set_importing(bool(machine.state.importing))
         self.sync.join_shard(myself.shard, str(address), has_slots, may_be_replaced)
 
@@ -424,7 +426,7 @@ class ClusterMode(Component, ClusterDriver):
 
     def leave_shard(self) -> None:
         self._replication.history.lacks_data = True
-        self.shard_log.first_import_at = 0
+        self.changes.first_slot_at = 0
         self.sync.leave_shard()
         self.machine.shard.table = None
 

@@ -71,6 +71,7 @@ def install_mode(server: Server, node: NodeComponents) -> list[Component]:
         cluster,
         migration,
         cluster.shard_log,
+        cluster.changes,
         completions,
         messages,
         AnnouncedSubscriptions(cluster, node.pubsub),

@@ -60,6 +60,7 @@ FLAGS: Final = {
 MAX_STORED_EPOCH: Final = MAX_EPOCH_OR_OFFSET + (1 << 32)
 
 STALE_SLOTS_VAR: Final = "left"  # the variable that stores State.stale_slots
+CATALOG_VAR: Final = "catalog"
 CLIENT_ADDRESSES_VAR: Final = "reach:"  # prefix of the variables with announced client addresses
 
 # Valkey's fields of a node, by the names that their content has in ClientAddresses.text.
@@ -89,6 +90,8 @@ def format_state(state: State) -> bytes:
     if state.stale_slots:
         ranges = ",".join([f"{first}-{last}" for first, last in find_ranges(state.stale_slots)])
         text += f" {STALE_SLOTS_VAR} {ranges}"
+    if state.catalog:
+        text += f" {CATALOG_VAR} {state.catalog}"
     for node in state.nodes.values():
         if node.client_addresses.text and not node.in_handshake:
             text += f" {CLIENT_ADDRESSES_VAR}{node.name} {node.client_addresses.text}"
@@ -238,6 +241,9 @@ def _parse_vars(state: State, words: list[str]) -> None:
         state.stale_slots = combine_ranges(
             [parse_range(text) for text in values[STALE_SLOTS_VAR].split(",")]
         )
+    if CATALOG_VAR in values:
+        state.catalog = values[CATALOG_VAR]
+        _check_name(state.catalog)
     for name, value in values.items():
         node = (
             state.nodes.get(name.removeprefix(CLIENT_ADDRESSES_VAR))

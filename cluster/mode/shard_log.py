@@ -1,38 +1,31 @@
-"""Connects the slot table (:mod:`sentrio.cluster.machine.shard_slots`) with the replicated log."""
+"""Connects a shard's slots (:mod:`sentrio.cluster.machine.shard_slots`) with log and sentinels."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.machine.shard_slots import (
-    Membership,
-    OwnershipAnswer,
-    ShardDriver,
-    ShardSlots,
-    Succession,
-)
-from sentrio.cluster.machine.slot_table import apply_entry, format_slots, parse_slots
-from sentrio.cluster.mode.migration.component import encode_message
-from sentrio.cluster.mode.migration.dialer import MigrationDialer, Rejected
+import trio
+
+from sentrio.cluster.machine.shard_slots import Membership, ShardDriver, ShardSlots, Succession
+from sentrio.cluster.machine.slot_table import apply_entry
 from sentrio.cluster.mode.tasks import TaskComponent
-from sentrio.node.client.errors import ErrorReply
-from sentrio.node.engine.component import MAX_IDLE_SECONDS
 from sentrio.node.engine.reply_marks import ACCESS_READ, ACCESS_WRITE
-from sentrio.node.protocol.resp import Reply, ReplyError
+from sentrio.node.protocol.resp import ReplyError
 from sentrio.node.replication.sync.availability import SyncState
+from sentrio.node.replication.sync.catalog.messages import CatalogRequest, CatalogResponse
+from sentrio.node.replication.sync.component import CONNECTION_DIRECTIVES
 from sentrio.node.replication.sync.confirmation import await_commit
+from sentrio.node.replication.sync.sentinels import SentinelConnections
 from sentrio.node.server.waiting import wait_for_script
 
 if TYPE_CHECKING:
-    from sentrio.cluster.machine.state import ClusterNode
     from sentrio.cluster.mode.component import ClusterMode
     from sentrio.node.composition import NodeComponents
     from sentrio.node.engine.session import Session
     from sentrio.node.server.server import Server
 
 SLOT_TABLE: Final = b"sentrio-slots"
-MAX_PREPARATION_MS: Final = 1_500  # for a first import; less than its source or a tool waits
 NOT_RECORDED: Final = (
     b"TRYAGAIN This node is not the recorded master of its shard. See sync_state in INFO."
 )
@@ -43,12 +36,13 @@ class ShardLog(TaskComponent, ShardDriver):
 
     def __init__(self, server: Server, cluster: ClusterMode, node: NodeComponents) -> None:
         super().__init__(server.engine)
-        self.first_import_at = 0  # when this master, without a record, was asked to import; or 0
-        self._is_import_postponed = False
         self._server = server
         self._cluster = cluster
         self._sync = sync = node.replication.sync
-        self._dialer = MigrationDialer(server, cluster)
+        self._sentinels = SentinelConnections(
+            server, "SYNC-CATALOG", CatalogResponse, self._receive
+        )
+        server.config.on_change(CONNECTION_DIRECTIVES, self._sentinels.close)
         self.engine.keyspace.logged_states[SLOT_TABLE] = self
         sync.on_take_over.append(self._begin)
         sync.on_event.append(self._check_role)
@@ -58,13 +52,10 @@ class ShardLog(TaskComponent, ShardDriver):
     def _shard(self) -> ShardSlots:
         return self._cluster.machine.shard
 
-    def idle_time(self) -> float:
-        return 0.0 if self._is_import_postponed else MAX_IDLE_SECONDS
-
-    def tick(self, now_ns: int) -> None:
-        if self._is_import_postponed and self._is_ready():
-            self._is_import_postponed = False
-            self.engine.blocking.resume_postponed()
+    async def run(self) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._sentinels.run)
+            await super().run()
 
     # The table.
 
@@ -104,30 +95,6 @@ class ShardLog(TaskComponent, ShardDriver):
 
     # Commands.
 
-    def prepare_import(self) -> bool:
-        """Return whether an import may begin. If not, postponed requests are resumed soon.
-
-        An empty master first gets its record, and gives its replicas time to join the in-sync set.
-        """
-        cluster = self._cluster
-        if not self._sync.is_enabled or cluster.machine.myself.is_replica:
-            return True
-        if not self._shard.is_active and not self.first_import_at:
-            self.first_import_at = cluster.now()
-            cluster.describe_shard()
-        is_ready = self._is_ready()
-        if not is_ready:
-            self._is_import_postponed = True
-            self._server.end_idling()
-        return is_ready
-
-    def _is_ready(self) -> bool:
-        if self._cluster.now() - self.first_import_at > MAX_PREPARATION_MS:
-            return True
-        in_sync = self._sync.in_sync
-        has_replicas = self._cluster.machine.myself.working_replicas > 0
-        return in_sync is not None and (len(in_sync.record.members) > 1 or not has_replicas)
-
     def check_master(self) -> None:
         """Raise ReplyError if the shard has an in-sync set, and this master is not its master."""
         if self._cluster.machine.myself.is_master and self._shard.is_frozen:
@@ -150,17 +117,6 @@ class ShardLog(TaskComponent, ShardDriver):
             if self._shard.is_serving:
                 session.marks.next |= ACCESS_READ
 
-    def answer(self, session: Session, names: list[str]) -> Reply:
-        """Return the reply to CLUSTER SYNCSLOTS OWNERSHIP. Raises ReplyError."""
-        if not self._sync.is_enabled:
-            return []
-        if not self._shard.is_serving:
-            raise ReplyError(NOT_RECORDED)
-        answer = self._shard.answer(names)
-        session.marks.next |= ACCESS_READ
-        words = (answer.shard, str(answer.epoch), format_slots(answer.slots), *answer.taken)
-        return [word.encode() for word in words]
-
     # The driver.
 
     def membership(self) -> Membership:
@@ -182,6 +138,38 @@ class ShardLog(TaskComponent, ShardDriver):
         if not self._sync.is_enabled or machine is None or machine.record is None:
             return ""
         return machine.record.shard
+
+    def master_epoch(self) -> int:
+        machine = self._sync.machine
+        if not self._sync.is_enabled or machine is None or machine.in_sync is None:
+            return 0
+        return machine.in_sync.record.master_epoch
+
+    def list_sentinels(self) -> tuple[str, ...]:
+        machine = self._sync.machine
+        if machine is not None and machine.settings.is_enabled and self._sync.is_enabled:
+            return machine.settings.sentinels
+        return tuple(self.engine.config.values("sync-sentinels")) if self._sync.is_enabled else ()
+
+    def send_to_sentinel(self, sentinel: str, request: CatalogRequest) -> None:
+        self._sentinels.send(sentinel, request)
+
+    def _receive(self, sentinel: str, response: CatalogResponse) -> None:
+        cluster = self._cluster
+        self._run_event(lambda: cluster.machine.catalog.receive(sentinel, response, cluster.now()))
+        cluster.changes.review()
+
+    def voters(self) -> tuple[str, ...]:
+        machine = self._sync.machine
+        assert machine is not None
+        assert machine.record is not None
+        return machine.record.voters
+
+    def trusts_sentinels(self) -> bool:
+        machine = self._sync.active_machine
+        return machine is not None and (
+            machine.record is None or machine.has_quorum(self._sync.now())
+        )
 
     def succession(self) -> Succession:
         machine = self._sync.machine
@@ -215,23 +203,6 @@ class ShardLog(TaskComponent, ShardDriver):
         event()
         self._cluster.settle()
 
-    def query(
-        self, node: ClusterNode, names: list[str], then: Callable[[OwnershipAnswer | None], None]
-    ) -> None:
-        self.spawn(self._query, node, names, then)
-
-    async def _query(
-        self, node: ClusterNode, names: list[str], then: Callable[[OwnershipAnswer | None], None]
-    ) -> None:
-        answer: OwnershipAnswer | None = None
-        try:
-            reply = await self._dialer.call(node, encode_message(["OWNERSHIP", *names]), "claimant")
-            answer = _parse_answer(reply)
-        except (Rejected, ValueError) as error:
-            self._server.log.verbose(f"Node {node.name} has not named its slots: {error}")
-        await wait_for_script(self.engine)
-        self._run_event(lambda: then(answer))
-
     def is_writable(self) -> bool:
         return self._sync.machine is not None and self._sync.machine.is_writable
 
@@ -249,17 +220,3 @@ class ShardLog(TaskComponent, ShardDriver):
         if machine is None or machine.record is None:
             return False
         return machine.is_linked and len(machine.record.members) > 2
-
-
-def _parse_answer(reply: object) -> OwnershipAnswer:
-    """Parse the reply to CLUSTER SYNCSLOTS OWNERSHIP. Raises ValueError."""
-    if isinstance(reply, ErrorReply):
-        if reply.text.startswith("ERR"):
-            return OwnershipAnswer("")  # Redis, Valkey, or an older version
-        raise ValueError(reply.text)
-    if not isinstance(reply, Sequence) or not all(isinstance(word, str) for word in reply):
-        raise ValueError("the reply is malformed")
-    if not reply:
-        return OwnershipAnswer("")
-    shard, epoch, slots, *taken = reply
-    return OwnershipAnswer(shard, int(epoch), parse_slots(slots), tuple(taken))

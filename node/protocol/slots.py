@@ -52,6 +52,20 @@ def parse_range(text: str) -> tuple[int, int]:
     return low, high
 
 
+def format_slots(slots: int) -> str:
+    """Return a set of slots as ``0-5,7-7``."""
+    return ",".join([f"{first}-{last}" for first, last in find_ranges(slots)])
+
+
+def parse_slots(text: str) -> int:
+    """Return the set of slots that :func:`format_slots` has described. Raises ValueError."""
+    slots = 0
+    for part in text.split(",") if text else ():
+        first, last = parse_range(part)
+        slots |= (1 << last + 1) - (1 << first)
+    return slots
+
+
 def find_ranges(slots: int) -> list[tuple[int, int]]:
     """Return the inclusive ranges (first, last) of a set of slots, in ascending order.
 

@@ -14,6 +14,9 @@ the same election and selection of a replica. The differences are:
 - Operators, reshards and Redis Cluster's own failover change the cluster, too. Each such change has
   a greater config epoch, and the sentinel adopts it (+switch-master).
 
+With synchronous replication, the topology is not merged from views. It is that of the cluster's
+catalog, which this sentinel stores, as long as the catalog lists all nodes.
+
 So as soon as a sentinel can reach a shard's new master, it reports that one to clients. Nodes are
 identified by their IDs: a node that returns at another address is the same node.
 """
@@ -23,10 +26,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from sentrio.sentinel.machine import election
+from sentrio.sentinel.machine.in_sync import is_async
 from sentrio.sentinel.machine.polling import ViewPoller
 from sentrio.sentinel.machine.shards import MonitoredShard, ShardChanges
 from sentrio.sentinel.machine.state import (
     FAILOVER_IN_PROGRESS,
+    S_DOWN,
     SEND_SLAVEOF_NOONE,
     SEPARATOR,
     FailoverRecord,
@@ -38,16 +43,22 @@ from sentrio.sentinel.machine.state import (
 from sentrio.sentinel.machine.topology import (
     MergedNode,
     compare,
+    convert_catalog,
     find_outdated,
     format_slots,
     merge,
 )
 
 if TYPE_CHECKING:
+    from sentrio.node.replication.sync.catalog.messages import CatalogRequest
+    from sentrio.node.replication.sync.catalog.topology import CatalogTopology
     from sentrio.sentinel.machine.hello import Hello
     from sentrio.sentinel.machine.machine import SentinelMachine
 
 MIN_POLL_ALL_INTERVAL_MS: Final = 200  # between two polls of all nodes that suspect() triggers
+
+# How long a node must be SDOWN before the other nodes are told. Most failovers take less.
+REPORT_DELAY_MS: Final = 1_000
 
 
 class ClusterMonitor:
@@ -118,6 +129,8 @@ class ClusterMonitor:
         if cluster is not None:
             cluster.dirty = True
             self.poller.refresh_soon(cluster)
+            if cluster.is_cataloged:
+                return
             if not 0 <= now - cluster.suspected_at < MIN_POLL_ALL_INTERVAL_MS:
                 cluster.suspected_at = now
                 self.poller.ask_all(cluster)
@@ -161,6 +174,8 @@ class ClusterMonitor:
         cluster = master.cluster
         if cluster is None or cluster.views or same or master.has(FAILOVER_IN_PROGRESS):
             return
+        if cluster.is_cataloged:
+            return
         node = self._locate(cluster, hello)
         if node is not None and hello.config_epoch > master.config_epoch:
             self._switch(cluster, master, node, self._address(node))
@@ -171,6 +186,51 @@ class ClusterMonitor:
         ip = self._machine.resolve(hello.master_host) or hello.master_host
         return cluster.topology.at(ip, hello.master_port)
 
+    # Catalogs.
+
+    def process_catalog_request(
+        self, request: CatalogRequest, has_changed: bool
+    ) -> tuple[str, ...]:
+        """Follow the catalog of a node's request. Return the IDs of its cluster's down nodes."""
+        machine = self._machine
+        for cluster in machine.state.clusters.values():
+            if request.node in cluster.topology.nodes and request.known.epoch:
+                has_changed |= cluster.catalog != request.catalog
+                cluster.catalog = request.catalog
+            if cluster.catalog == request.catalog:
+                if has_changed:
+                    self.follow(cluster)
+                    machine.wake_soon()
+                since = machine.now - REPORT_DELAY_MS
+                return tuple(
+                    node.node_id
+                    for master in machine.state.masters.values()
+                    if master.cluster is cluster
+                    for node in (master, *master.replicas.values())
+                    if node.flags & S_DOWN and node.s_down_since <= since
+                )
+        return ()
+
+    def _find_catalog(self, cluster: MonitoredCluster) -> CatalogTopology | None:
+        """Return the topology of a cluster's catalog, unless gossip decides on any of its nodes."""
+        state = self._machine.state
+        acceptor = state.catalogs.get(cluster.catalog)
+        if acceptor is None or any(map(is_async, cluster.masters(state))):
+            return None
+        catalog = acceptor.topology
+        views = list(cluster.own_views().values())
+        if not all(node.ip for node in catalog.nodes.values()) or not (
+            views or cluster.is_cataloged
+        ):
+            return None
+        for line in views[-1].lines.values() if views else ():
+            node = catalog.nodes.get(line.id)
+            if line.id not in catalog.removed and (
+                node is None or (line.slots and node.shard not in catalog.shards)
+            ):
+                return None
+        return catalog
+
     # Views of the nodes.
 
     def follow(self, cluster: MonitoredCluster) -> None:
@@ -179,17 +239,25 @@ class ClusterMonitor:
         cluster.dirty = False
         before = cluster.topology
         views = cluster.own_views()
-        topology = merge(views, before)
+        catalog = self._find_catalog(cluster)
+        cluster.is_cataloged = catalog is not None
+        topology = (
+            merge(views, before)
+            if catalog is None
+            else convert_catalog(catalog, is_tls=machine.state.uses_tls)
+        )
         difference = compare(before, topology)
         for node_id in (*difference.promoted, *difference.demoted, *difference.repointed):
             cluster.shard_ids.pop(node_id, None)
+        if catalog is not None:
+            cluster.shard_ids = {name: node.shard for name, node in catalog.nodes.items()}
         cluster.topology = topology
         old_slots = {shard.name: shard.slots for shard in cluster.registry.shards.values()}
         changes = cluster.registry.update(topology, cluster.shard_ids)
         if difference or changes:
             self._prune(cluster)
             machine.save()
-        if difference or changes or find_outdated(views):
+        if catalog is None and (difference or changes or find_outdated(views)):
             self.poller.refresh_soon(cluster)
         for shard in changes.removed:
             self._remove_shard(cluster, shard)

@@ -6,7 +6,9 @@ then the master's name, IP, port and config epoch. A sentinel publishes hellos t
 also sends them to the other sentinels directly, by PUBLISH.
 
 The nodes of a cluster pass messages on to each other. So the hellos of all shards are published
-together at one node, at each node in turn.
+together at one node, at each node in turn. A sentinel that monitors one shard monitors them all.
+If the cluster has a catalog, hellos have nothing to say but that, so one hello stands for all
+shards. It goes directly to the other sentinels, and to a node only while one of them is missing.
 """
 
 from __future__ import annotations
@@ -130,14 +132,11 @@ class Hellos:
 
     def publish_if_due(self, instance: Instance) -> None:
         """Publish a hello to an instance once per period, unless it is a node of a cluster."""
-        is_node = (
-            isinstance(instance, Master | ReplicaInstance)
-            and _master_of(instance).cluster is not None
-        )
+        cluster = _master_of(instance).cluster
+        if cluster is not None and (cluster.is_cataloged or not isinstance(instance, Peer)):
+            return
         since = self._machine.now - instance.last_hello_sent
-        if not is_node and (
-            since >= self._machine.timings.publish_period or not instance.last_hello_sent
-        ):
+        if since >= self._machine.timings.publish_period or not instance.last_hello_sent:
             self.publish(instance)
 
     def publish_in_cluster(self, cluster: MonitoredCluster) -> None:
@@ -146,6 +145,16 @@ class Hellos:
         since = now - cluster.hellos_sent
         if 0 <= since < self._machine.timings.publish_period - self._machine.early_send_ms:
             return
+        masters = cluster.masters(self._state)
+        if cluster.is_cataloged and masters:
+            # Each shard has its turn, so that the sentinels compare their names for all of them.
+            masters = [self._machine.random.choice(masters)]
+            cluster.hellos_sent = now
+            peers = [peer for peer in masters[0].peers.values() if not peer.has(S_DOWN)]
+            for peer in peers:
+                self.publish(peer)
+            if len(peers) + 1 >= len(self._state.catalogs[cluster.catalog].catalog.voters):
+                return
         nodes = [
             node
             for node in cluster.instances(self._state)
@@ -155,7 +164,7 @@ class Hellos:
             cluster.hellos_sent = now
             node = min(nodes, key=lambda node: node.last_hello_sent)
             node.last_hello_sent = now
-            for master in cluster.masters(self._state):
+            for master in masters:
                 self._send(node, master)
 
     def publish(self, instance: Instance) -> None:
@@ -201,7 +210,8 @@ class Hellos:
 
     def publish_soon(self, master: Master) -> None:
         """Publish a hello to all instances of a master now, since its content has changed."""
-        for instance in master.instances():
+        is_cataloged = master.cluster is not None and master.cluster.is_cataloged
+        for instance in () if is_cataloged else master.instances():
             instance.last_hello_sent = 0
             self.publish(instance)
 
@@ -233,6 +243,9 @@ class Hellos:
             return
         peer.last_hello_received = machine.now
         if master.cluster is not None:
+            for other in master.cluster.masters(self._state) if master.cluster.is_cataloged else ():
+                if known := machine.discovery.meet(other, hello.run_id, hello.host, hello.port):
+                    known.last_hello_received = machine.now
             machine.cluster_monitor.process_configuration(master, hello)
         elif hello.config_epoch > master.config_epoch:
             self._update(master, peer, hello)

@@ -46,6 +46,7 @@ from typing import Final, Literal
 
 from sentrio.node.protocol.pattern import matches
 from sentrio.node.protocol.resp import Reply
+from sentrio.node.replication.sync.catalog.messages import CatalogRequest
 from sentrio.node.replication.sync.machine.messages import VoteRequest
 from sentrio.sentinel.machine.backoff import FailoverBackoff
 from sentrio.sentinel.machine.clusters import ClusterMonitor
@@ -425,6 +426,13 @@ class SentinelMachine:
         """
         self._enter(now)
         self.records.process_vote(shard, is_new_client=is_new_client)
+
+    def process_catalog_request(
+        self, request: CatalogRequest, has_changed: bool, now: int
+    ) -> tuple[str, ...]:
+        """Note that a catalog's acceptor has handled a request. Return the down nodes' IDs."""
+        self._enter(now)
+        return self.cluster_monitor.process_catalog_request(request, has_changed)
 
     # Commands of operators and of other sentinels.
 

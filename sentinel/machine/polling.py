@@ -8,6 +8,9 @@ Theory of operation.  The sentinel sends CLUSTER NODES
   no owner or views differ, and for a while after an INFO or a hello has contradicted the topology;
 - to all of them five times a second while this sentinel leads a failover.
 
+A cluster whose catalog lists all nodes needs far less. One node in turn is asked every few seconds,
+which reveals any other nodes, and a replica is asked while it is being promoted.
+
 CLUSTER MYSHARDID is sent once to each node, and again after the node has changed its role or
 master.
 
@@ -29,6 +32,7 @@ from sentrio.node.protocol.slots import ALL_SLOTS
 from sentrio.sentinel.machine.state import (
     FAILOVER_IN_PROGRESS,
     O_DOWN,
+    PROMOTED,
     S_DOWN,
     Instance,
     InstanceAddress,
@@ -46,6 +50,7 @@ if TYPE_CHECKING:
 
 SLOW_PERIOD_MS: Final = 10_000
 PERIOD_MS: Final = 1_000
+CATALOGED_PERIOD_MS: Final = 2_000
 FAILOVER_PERIOD_MS: Final = 200
 FAST_POLLING_MS: Final = 5_000  # how long all nodes are asked every second after a change
 REPLY_TIMEOUT_MS: Final = 5_000  # how long to wait for a reply
@@ -84,6 +89,9 @@ class ViewPoller:
         self._forget_old_views(cluster)
         self._update_probes(cluster)
         reachable = [i for i in self._instances(cluster) if i.link.commands_open]
+        if cluster.is_cataloged:
+            self._advance_cataloged(cluster, reachable)
+            return
         period = self._period(cluster)
         early_send_ms = machine.early_send_ms
         for instance in reachable:
@@ -96,6 +104,18 @@ class ViewPoller:
             polls = [(self.poll_of(cluster, i).requested_at, n) for n, i in enumerate(reachable)]
             if polls:
                 self._ask_if_due(cluster, reachable[min(polls)[1]], PERIOD_MS - early_send_ms)
+
+    def _advance_cataloged(self, cluster: MonitoredCluster, reachable: list[Instance]) -> None:
+        machine = self._machine
+        for instance in reachable:
+            if instance.flags & PROMOTED:
+                self._ask_if_due(cluster, instance, FAILOVER_PERIOD_MS)
+        if cluster.dirty:
+            self._monitor.follow(cluster)
+        period = CATALOGED_PERIOD_MS - machine.early_send_ms
+        if reachable and not 0 <= machine.now - cluster.polled_one_at < period:
+            cluster.polled_one_at = machine.now
+            self.ask(cluster, machine.random.choice(reachable))
 
     def ask(self, cluster: MonitoredCluster, instance: Instance) -> None:
         """Ask a node now, unless a reply is outstanding."""
@@ -133,7 +153,9 @@ class ViewPoller:
 
     def is_steady(self, cluster: MonitoredCluster) -> bool:
         """Return whether the topology is known, and only one node in turn is asked for its view."""
-        return not cluster.dirty and not cluster.probes and self._period(cluster) == SLOW_PERIOD_MS
+        if cluster.dirty or cluster.probes:
+            return False
+        return cluster.is_cataloged or self._period(cluster) == SLOW_PERIOD_MS
 
     def _instances(self, cluster: MonitoredCluster) -> list[Instance]:
         return [*cluster.instances(self._machine.state), *cluster.probes.values()]

@@ -13,6 +13,7 @@ from copy import deepcopy
 from typing import Final
 
 from sentrio.node.protocol.client_addresses import find_client
+from sentrio.node.replication.sync.catalog.acceptor import CatalogAcceptor
 from sentrio.node.replication.sync.machine.acceptor import Acceptor
 from sentrio.node.replication.sync.machine.record import Record
 from sentrio.sentinel.machine.shards import MonitoredShard, ShardRegistry
@@ -419,6 +420,8 @@ class MonitoredCluster:
         self.options = MonitorOptions(quorum)
         self.registry = ShardRegistry(name)
         self.topology = MergedTopology()
+        self.catalog = ""  # the ID of the catalog that its nodes follow, as they last said
+        self.is_cataloged = False  # that catalog lists all nodes, so ``topology`` comes from it
         # The last views of the nodes that can be reached, by node ID, oldest first; and when each
         # was last confirmed. Both have the same keys.
         self.views: dict[str, ReceivedView] = {}
@@ -475,10 +478,12 @@ class SentinelState:
     def __init__(self, my_id: str) -> None:
         self.my_id = my_id  # this sentinel's run ID, 40 characters, the same after a restart
         self.port = 0  # the port on which this sentinel listens
+        self.uses_tls = False  # it connects to other processes with TLS
         self.current_epoch = 0  # the greatest epoch seen; it never decreases
         self.masters: dict[str, Master] = {}  # by name, the masters of shards included
         self.clusters: dict[str, MonitoredCluster] = {}  # by name; no master has the same name
         self.acceptor = Acceptor()  # the in-sync sets of shards with synchronous replication
+        self.catalogs: dict[str, CatalogAcceptor] = {}  # of clusters with that, by ID
         # SENTINEL CONFIG. If announce_ip is "" or announce_port 0, hellos contain the local IP of
         # the connection, or the port above.
         self.announce_ip = ""

@@ -188,6 +188,8 @@ class ClusterPromotion(Promotion):
         self, cluster: MonitoredCluster, view: ReceivedView, age: float
     ) -> int:
         """Return the slots for which a takeover that began ``age`` ms ago has to wait."""
+        if cluster.is_cataloged:
+            return 0  # the replica takes its slots from its shard's log and from the catalog
         stale = self._find_stale(cluster, view)
         return stale or (self._find_disputed(cluster, view) if age < DISPUTE_TIMEOUT_MS else 0)
 
@@ -268,6 +270,8 @@ class ClusterPromotion(Promotion):
         node = cluster.topology.nodes.get(promoted.node_id)
         if node is None or not node.slots:
             return False
+        if cluster.is_cataloged:
+            return True
         agreeing, asked = count_agreeing(cluster.own_views().values(), node.id, node.slots)
         if agreeing < asked or node.id not in cluster.views:
             return False
@@ -286,6 +290,8 @@ class ClusterPromotion(Promotion):
         """
         old = cluster.topology.nodes.get(takeover.old)
         new = cluster.topology.nodes.get(takeover.new)
+        if cluster.is_cataloged:
+            return 0
         if old is None or new is None or old.id in cluster.views or old.epoch >= new.epoch:
             return 0
         return old.slots

@@ -22,10 +22,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from sentrio.node.client.topology import NodeLine, View, parse_view
 from sentrio.node.protocol.slots import ALL_SLOTS, find_ranges
+
+if TYPE_CHECKING:
+    from sentrio.node.replication.sync.catalog.topology import CatalogTopology
 
 # How many views are merged in full. From the others, only each node's line about itself is used: in
 # a large cluster the remaining lines are redundant, and slow to process.
@@ -180,6 +183,25 @@ def merge(
         if node_id in known or not _is_forgotten(views, old):
             nodes[node_id] = _copy(old[node_id])
     _assign_slots(nodes.values())
+    return MergedTopology(nodes)
+
+
+def convert_catalog(catalog: CatalogTopology, *, is_tls: bool) -> MergedTopology:
+    """Return the topology that a catalog describes, with the nodes' ports for TLS or the others."""
+    nodes = {}
+    for name, entry in catalog.nodes.items():
+        port = (entry.tls_port or entry.port) if is_tls else (entry.port or entry.tls_port)
+        node = nodes[name] = MergedNode(name, entry.ip, port)
+        node.hostname = entry.hostname
+        node.failing = name in catalog.failed
+        node.own = not node.failing
+        node.master = catalog.find_master(name, entry)
+        shard = catalog.shards.get(entry.shard)
+        if shard is not None:
+            # A replaced master stays in its shard, and one that has stepped down keeps the slots.
+            node.master = "" if shard.master == name else shard.master
+            node.epoch = shard.config_epoch
+            node.slots = node.claimed = 0 if node.master else shard.slots
     return MergedTopology(nodes)
 
 

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from sentrio.cluster.machine.slot_moves import RESTARTED
+from sentrio.cluster.machine.state import ClusterNode, slot_bits
 from sentrio.cluster.mode.commands.family import DISABLED, ClusterFamily, expand_ranges, parse_slot
 from sentrio.cluster.mode.restrictions import restrict_commands
 from sentrio.cluster.mode.slot_contents import BATCH_KEYS
@@ -21,7 +22,7 @@ from sentrio.node.engine.session import Session
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET, MAX_PORT
-from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError, Status
+from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
 from sentrio.node.system.network import parse_ip
 
 GROUP: Final = Group("cluster")
@@ -203,7 +204,7 @@ class ClusterCommands(ClusterFamily):
     )
     def add_slots(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return OK. An error changes nothing."""
-        return self._assign(ctx, _parse_slots(argv[2:]), True)
+        return self._assign(ctx, argv, _parse_slots(argv[2:]), True)
 
     @GROUP.command(
         "cluster|delslots",
@@ -216,7 +217,7 @@ class ClusterCommands(ClusterFamily):
     )
     def delete_slots(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return OK. An error changes nothing."""
-        return self._assign(ctx, _parse_slots(argv[2:]), False)
+        return self._assign(ctx, argv, _parse_slots(argv[2:]), False)
 
     @GROUP.command(
         "cluster|addslotsrange",
@@ -232,7 +233,7 @@ class ClusterCommands(ClusterFamily):
     )
     def add_ranges(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return OK. An error changes nothing."""
-        return self._assign(ctx, _parse_ranges(argv), True)
+        return self._assign(ctx, argv, _parse_ranges(argv), True)
 
     @GROUP.command(
         "cluster|delslotsrange",
@@ -248,21 +249,35 @@ class ClusterCommands(ClusterFamily):
     )
     def delete_ranges(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return OK. An error changes nothing."""
-        return self._assign(ctx, _parse_ranges(argv), False)
+        return self._assign(ctx, argv, _parse_ranges(argv), False)
 
-    def _assign(self, ctx: Session, slots: list[int], add: bool) -> Reply:
-        self._mode.shard_log.check_master()
-        state = self._mode.state
+    def _assign(self, ctx: Session, argv: list[bytes], slots: list[int], add: bool) -> Reply:
+        cluster = self._mode
+        cluster.shard_log.check_master()
+        state = cluster.state
+        shard = cluster.machine.shard
+        if cluster.machine.catalog.is_binding and not cluster.changes.prepare(ctx, gains_slots=add):
+            return self._postpone(ctx, argv)
+        released = shard.released
         outdated = state.stale_slots
         seen: set[int] = set()
         for slot in slots:
-            if add and state.owners[slot] is not None:
+            if add and state.owners[slot] is not None and not released >> slot & 1:
                 raise ReplyError(b"ERR Slot %d is already busy" % slot)
             if not add and state.owners[slot] is None:
                 raise ReplyError(b"ERR Slot %d is already unassigned" % slot)
             if slot in seen:
                 raise ReplyError(b"ERR Slot %d specified multiple times" % slot)
             seen.add(slot)
+        if shard.is_registered:
+            bits = sum(1 << slot for slot in slots)
+            mine = bits & slot_bits(state.myself.slots)
+            if not add:
+                state.release(bits & ~mine)  # in this node's view, until it next hears the catalog
+            if add or mine:
+                return self._assign_in_catalog(
+                    ctx, argv, bits if add else mine, state.myself if add else None
+                )
         for slot in slots:
             if not add:
                 state.unassign(slot)
@@ -272,6 +287,13 @@ class ClusterCommands(ClusterFamily):
             state.assign(slot, state.myself)
         # Not flushed, as with SETSLOT: repairing a cluster takes a command for each slot.
         return self._slots_changed(ctx, flush=state.stale_slots != outdated)
+
+    def _assign_in_catalog(
+        self, ctx: Session, argv: list[bytes], slots: int, owner: ClusterNode | None
+    ) -> Reply:
+        """Have the catalog give slots, as bits, to a node's shard, and reply when it has."""
+        assignment = self._mode.machine.shard.assign(slots, owner)
+        return self._mode.changes.await_change(ctx, argv, lambda: assignment.is_done)
 
     @GROUP.command(
         "cluster|flushslots",
@@ -287,6 +309,10 @@ class ClusterCommands(ClusterFamily):
         if self.engine.keyspace.count:
             raise ReplyError(b"ERR DB must be empty to perform CLUSTER FLUSHSLOTS.")
         self._mode.shard_log.check_master()
+        if not self._mode.changes.prepare(ctx):
+            return self._postpone(ctx, argv)
+        if self._mode.machine.shard.is_registered:
+            return self._assign_in_catalog(ctx, argv, slot_bits(state.myself.slots), None)
         state.unassign_all(state.myself)
         return self._slots_changed(ctx)
 
@@ -316,26 +342,27 @@ class ClusterCommands(ClusterFamily):
         action = argv[3].lower()
         moves = self._mode.machine.slot_moves
         self._mode.shard_log.check_master()
-        for move in moves.list_undecided() if action == b"stable" else ():
-            if move.slots >> slot & 1:
-                moves.keep_slots(move, "An operator has ended the wait for the target's shard")
-                return self._slots_changed(ctx)
         if moves.exported:
             raise ReplyError(b"ERR Slot export in progress.")
         if moves.imported:
             raise ReplyError(b"ERR Slot import in progress.")
         if action == b"migrating" and len(argv) == 5:
-            self._begin_migration(slot, argv[4])
+            if not self._begin_migration(ctx, slot, argv[4]):
+                return self._postpone(ctx, request)
         elif action == b"importing" and len(argv) == 5:
-            if not self._begin_import(slot, argv[4], ctx.deny_blocking):
-                assert ctx.running is not None
-                self.engine.blocking.postpone(ctx, ctx.running, request)
-                return NO_REPLY
+            if not self._begin_import(ctx, slot, argv[4]):
+                return self._postpone(ctx, request)
         elif action == b"stable" and len(argv) == 4:
             state.migrating.pop(slot, None)
             state.importing.pop(slot, None)
         elif action == b"node" and len(argv) == 5:
-            self._set_slot_owner(slot, argv[4])
+            owner = self._check_new_owner(slot, argv[4])
+            machine = self._mode.machine
+            if self._needs_catalog(slot, owner):
+                if not self._mode.changes.prepare(ctx, gains_slots=owner is state.myself):
+                    return self._postpone(ctx, request)
+                return self._assign_in_catalog(ctx, request, 1 << slot, owner)
+            machine.ownership.set_slot(slot, owner, self._mode.now())
         else:
             raise ReplyError(
                 b"ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP"
@@ -347,7 +374,18 @@ class ClusterCommands(ClusterFamily):
         is_new = (state.current_epoch, state.stale_slots) != (epoch, outdated)
         return self._slots_changed(ctx, flush=is_new or state.myself.is_replica)
 
-    def _begin_migration(self, slot: int, name: bytes) -> None:
+    def _needs_catalog(self, slot: int, owner: ClusterNode) -> bool:
+        """Return whether this master's shard gains or loses a slot by the catalog's decision."""
+        machine = self._mode.machine
+        myself, old = machine.myself, machine.state.owners[slot]
+        if not machine.catalog.is_binding or (owner is myself) == (old is myself):
+            return False
+        if old is myself:
+            return machine.shard.is_serving
+        return old is None or machine.catalog.view.takes_part(old)
+
+    def _begin_migration(self, ctx: Session, slot: int, name: bytes) -> bool:
+        """Migrate a slot, or return False if that must wait for the sentinels."""
         state = self._mode.state
         if state.owners[slot] is not state.myself:
             raise ReplyError(b"ERR I'm not the owner of hash slot %d" % slot)
@@ -355,13 +393,16 @@ class ClusterCommands(ClusterFamily):
         if node.is_replica:
             raise ReplyError(b"ERR Target node is not a master")
         self._require_data()  # or the slot would seem to have no keys
+        if not self._mode.changes.prepare(ctx):
+            return False
         state.migrating[slot] = node
+        return True
 
     def _require_data(self) -> None:
         if self._mode.machine.failures.may_lack_data:
             raise ReplyError(b"TRYAGAIN " + RESTARTED.format("source").encode())
 
-    def _begin_import(self, slot: int, name: bytes, cannot_block: bool) -> bool:
+    def _begin_import(self, ctx: Session, slot: int, name: bytes) -> bool:
         """Import a slot, or return False if that must wait, as for the deletion of old keys."""
         cluster = self._mode
         state = cluster.state
@@ -370,10 +411,10 @@ class ClusterCommands(ClusterFamily):
         node = self._find(name, b"ERR I don't know about node %b")
         if node.is_replica:
             raise ReplyError(b"ERR Target node is not a master")
-        if not cannot_block and not cluster.shard_log.prepare_import():
+        if not cluster.changes.prepare(ctx, gains_slots=True, source=node):
             return False
         if state.stale_slots >> slot & 1:
-            if not cannot_block and cluster.count_keys(slot) > BATCH_KEYS:
+            if not ctx.deny_blocking and cluster.count_keys(slot) > BATCH_KEYS:
                 cluster.delete_keys(1 << slot)
                 return False
             cluster.contents.delete_now([slot])
@@ -381,7 +422,8 @@ class ClusterCommands(ClusterFamily):
         state.importing[slot] = node
         return True
 
-    def _set_slot_owner(self, slot: int, name: bytes) -> None:
+    def _check_new_owner(self, slot: int, name: bytes) -> ClusterNode:
+        """Return the node that SETSLOT NODE names, if it may get the slot. Raises ReplyError."""
         cluster = self._mode
         state = cluster.state
         node = self._find(name)
@@ -398,7 +440,7 @@ class ClusterCommands(ClusterFamily):
                     b"ERR Can't assign hashslot %d to a different node while I still hold keys for "
                     b"this hash slot." % slot
                 )
-        machine.ownership.set_slot(slot, node, cluster.now())
+        return node
 
     # Nodes.
 
@@ -460,6 +502,12 @@ class ClusterCommands(ClusterFamily):
             raise ReplyError(b"ERR I tried hard but I can't forget myself...")
         if node is state.myself.master:
             raise ReplyError(b"ERR Can't forget my master!")
+        catalog = cluster.machine.catalog
+        if catalog.is_binding and not cluster.changes.prepare(ctx):
+            return self._postpone(ctx, argv)
+        if catalog.is_binding and catalog.view.lists(node):
+            catalog.planner.removals[node.name] = None
+            return cluster.changes.await_change(ctx, argv, lambda: not catalog.view.lists(node))
         cluster.machine.forget(node, cluster.now())
         return self._changed()
 

@@ -7,12 +7,13 @@ from typing import TYPE_CHECKING, Final
 from sentrio.cluster.machine.state import ClusterNode
 from sentrio.node.engine.component import Component
 from sentrio.node.protocol.number import parse_integer
-from sentrio.node.protocol.resp import ReplyError
+from sentrio.node.protocol.resp import NO_REPLY, Reply, ReplyError
 from sentrio.node.protocol.slots import SLOTS
 
 if TYPE_CHECKING:
     from sentrio.cluster.mode.component import ClusterMode
     from sentrio.node.engine.engine import Engine
+    from sentrio.node.engine.session import Session
 
 DISABLED: Final = b"ERR This instance has cluster support disabled"
 BAD_SLOT: Final = b"ERR Invalid or out of range slot"
@@ -31,6 +32,12 @@ class ClusterFamily(Component):
         if self._cluster is None:
             raise ReplyError(DISABLED)
         return self._cluster
+
+    def _postpone(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Have the running command executed again when postponed requests are resumed."""
+        assert ctx.running is not None
+        self.engine.blocking.postpone(ctx, ctx.running, argv)
+        return NO_REPLY
 
     def _find(self, name: bytes, text: bytes = b"ERR Unknown node %b") -> ClusterNode:
         """Return the node with that name. Raises ReplyError with ``text`` if it is unknown."""

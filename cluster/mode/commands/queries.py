@@ -239,6 +239,14 @@ class ClusterQueries(ClusterFamily):
             ("cluster_current_epoch", state.current_epoch),
             ("cluster_my_epoch", head.config_epoch),
         ]
+        catalog = cluster.machine.catalog
+        if catalog.is_enabled:
+            fields += [
+                ("cluster_catalog_id", state.catalog),
+                ("cluster_catalog_epoch", catalog.epoch),
+                ("cluster_catalog_nodes", len(catalog.view.topology.nodes)),
+                ("cluster_catalog_slots", catalog.view.topology.slots.bit_count()),
+            ]
         counts = cluster.machine.counts
         for what, numbers in (("sent", counts.sent), ("received", counts.received)):
             for name, number in zip(message.TYPE_NAMES, numbers, strict=True):

@@ -89,6 +89,8 @@ class SlotMoveCommands(ClusterFamily):
             node = self._find_target(target)
             self._check_source(slots)
             wanted.append((ranges, node))
+        if not cluster.changes.prepare(ctx):
+            return self._postpone(ctx, argv)
         for ranges, node in wanted:
             cluster.machine.slot_moves.export(ranges, node, cluster.now())
         cluster.settle()
@@ -184,7 +186,7 @@ class SlotMoveCommands(ClusterFamily):
         doc_flags=("syscmd",),
     )
     def synchronize(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Process a message. Only ESTABLISH and OWNERSHIP have a reply."""
+        """Process a message. Only ESTABLISH has a reply."""
         cluster = self._mode
         migration = self._migration
         assert migration is not None
@@ -195,11 +197,10 @@ class SlotMoveCommands(ClusterFamily):
             return self._establish(ctx, argv)
         move = migration.find_move(ctx)
         words = [argument.decode("latin-1") for argument in argv[3:]]
-        if word == b"OWNERSHIP" and move is None:
-            return cluster.shard_log.answer(ctx, words)
         if word == b"CAPA":
-            if move is not None and len(words) == 2 and words[0] == IN_SYNC and words[1].isalnum():
-                move.peer_shard = words[1]
+            if move is not None and len(words) == 4 and words[0] == IN_SYNC:
+                move.peer_shard, move.peer_catalog = words[1], words[3]
+                move.grant_epoch = parse_integer(argv[5]) or 0
             elif move is not None and len(words) == 2 and words[0] == SUBSCRIBERS:
                 move.subscribers = parse_integer(argv[4]) or 0
             return NO_REPLY
@@ -249,13 +250,13 @@ class SlotMoveCommands(ClusterFamily):
         assert migration is not None
         name, source, ranges = _read_request(argv)
         try:
-            if not cluster.shard_log.prepare_import():
+            if not cluster.changes.prepare(
+                ctx, gains_slots=True, source=cluster.state.find(source)
+            ):
                 raise TryAgain
             move = cluster.machine.slot_moves.establish(name, ranges, source, cluster.now())
         except TryAgain:
-            assert ctx.running is not None
-            self.engine.blocking.postpone(ctx, ctx.running, argv)
-            return NO_REPLY
+            return self._postpone(ctx, argv)
         except MoveRefused as refusal:
             text = b"ERR " + str(refusal).encode()
             migration.requests.answer(source, combine_ranges(ranges), Error(text))

@@ -378,7 +378,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
         return self._pause.slots | self._grants.granted
 
     def _is_granted(self, slot: int) -> bool:
-        return bool(self._moves.granted >> slot & 1)
+        return bool(self._moves.withheld >> slot & 1)
 
     def copied_on_write(self, move: SlotMove) -> int:
         """Return how many bytes of memory the move's child has copied."""

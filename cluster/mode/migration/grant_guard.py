@@ -1,7 +1,7 @@
 """Keeps clients away from slots that may belong to another shard by now.
 
 Under synchronous replication that includes reads, which would be stale once the target has accepted
-a write. Requests are postponed at first, and refused if the target's shard does not answer soon.
+a write. Requests are postponed at first, and refused if the sentinels do not decide soon.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
 
 UNDECIDED: Final = Error(
-    b"CLUSTERDOWN The slot may have moved to a shard that does not answer. See CLUSTER "
-    b"GETSLOTMIGRATIONS."
+    b"CLUSTERDOWN The slot may have moved to another shard, and no majority of sync-sentinels "
+    b"answers. See CLUSTER GETSLOTMIGRATIONS."
 )
 
 

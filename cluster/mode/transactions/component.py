@@ -137,7 +137,11 @@ class ShardTransactions(TaskComponent):
         """Return the state of a transaction to a node that takes this one for a slot's owner."""
         machine = self._cluster.machine
         is_owner = machine.state.owners[slot] is machine.myself
-        if not is_owner or not self.participant.is_active or machine.slot_moves.granted >> slot & 1:
+        if (
+            not is_owner
+            or not self.participant.is_active
+            or machine.slot_moves.withheld >> slot & 1
+        ):
             return IS_ELSEWHERE
         return self.participant.answer(txid)
 

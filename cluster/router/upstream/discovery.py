@@ -143,6 +143,8 @@ class Discovery:
                 with trio.move_on_after(REFRESH_INTERVAL_SECONDS):
                     await self._refresh_requested.wait()
                 burst = 0 if trio.current_time() - ended > QUIET_SECONDS else burst + 1
+                if burst and burst % BURST_REFRESHES == 0:
+                    self._ask_another_first()
                 if not dispatcher.refresh_waiters:
                     self._refresh_requested = trio.Event()
                     is_burst = burst < BURST_REFRESHES
@@ -151,6 +153,11 @@ class Discovery:
         finally:
             for probe in self._probes.values():
                 probe.close()
+
+    def _ask_another_first(self) -> None:
+        """Move on from a node whose view has not helped, since it may be cut off unknowingly."""
+        for target in list(self._probes)[:1]:
+            self._probes[target] = self._probes.pop(target)
 
     async def _pause(self, deadline: float) -> None:
         """Wait until the deadline, or until a request waits for the nodes' answer."""

@@ -24,6 +24,7 @@ from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
 from sentrio.node.replication.sync.availability import MAX_POSTPONEMENT_MS, Availability, SyncState
 from sentrio.node.replication.sync.info import describe
 from sentrio.node.replication.sync.machine.machine import SyncMachine, SyncSettings
+from sentrio.node.replication.sync.machine.messages import VoteRequest, VoteResponse
 from sentrio.node.replication.sync.machine.state import SavedState, generate_id
 from sentrio.node.replication.sync.replies import ReplyQueue
 from sentrio.node.replication.sync.sentinels import SentinelConnections
@@ -41,7 +42,6 @@ if TYPE_CHECKING:
     from sentrio.node.replication.restart import Restart
     from sentrio.node.replication.role import Role
     from sentrio.node.replication.sync.machine.in_sync_set import InSyncSet
-    from sentrio.node.replication.sync.machine.messages import VoteRequest, VoteResponse
     from sentrio.node.server.server import Server
     from sentrio.node.services.clients.pause import Pause
 
@@ -103,7 +103,7 @@ class SyncReplication(Component):
         self._restart = restart
         self._control = control
         self._file = StateFile(server)
-        self._sentinels = SentinelConnections(server, self._receive)
+        self._sentinels = SentinelConnections(server, "SYNC-VOTE", VoteResponse, self._receive)
         self._timer = trio.CancelScope()  # its deadline is the machine's
         self._depth = 0  # of nested events
         self._is_unsettled = False  # there has been an event since the consequences were applied

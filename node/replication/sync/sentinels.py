@@ -1,4 +1,4 @@
-"""A node's connections to the sentinels that store its in-sync set.
+"""A node's connections to the sentinels that store its in-sync set and its cluster's catalog.
 
 Each has at most one request outstanding. A request states all that the node wants, so a newer one
 replaces any that has not been sent yet.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import closing
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 import trio
 
@@ -17,7 +17,6 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.login import Credentials
 from sentrio.node.replication.sync.machine.codec import decode, encode
-from sentrio.node.replication.sync.machine.messages import VoteRequest, VoteResponse
 from sentrio.node.system.network import MIN_TLS_HANDSHAKE_TIMEOUT_SECONDS
 
 if TYPE_CHECKING:
@@ -26,22 +25,32 @@ if TYPE_CHECKING:
 TIMEOUT_SECONDS: Final = 1.0
 NOT_SENTRIO: Final = "Only Sentrio's sentinels can store an in-sync set."
 
+R = TypeVar("R")
+
 
 class _Mailbox:
     """The next request for one sentinel."""
 
     def __init__(self) -> None:
-        self.request: VoteRequest | None = None
+        self.request: object = None
         self.is_filled = trio.Event()
         self.scope = trio.CancelScope()
         self.error = ""  # of the last request, so that it is logged once
 
 
-class SentinelConnections:
-    """Sends requests to sentinels, and passes address and response to ``on_response``."""
+class SentinelConnections(Generic[R]):
+    """Sends requests by a subcommand of SENTINEL. ``on_response`` gets address and response."""
 
-    def __init__(self, server: Server, on_response: Callable[[str, VoteResponse], None]) -> None:
+    def __init__(
+        self,
+        server: Server,
+        subcommand: str,
+        response_type: type[R],
+        on_response: Callable[[str, R], None],
+    ) -> None:
         self._server = server
+        self._subcommand = subcommand
+        self._response_type = response_type
         self._on_response = on_response
         self._mailboxes: dict[str, _Mailbox] = {}  # by address
         self._nursery: trio.Nursery | None = None
@@ -56,7 +65,7 @@ class SentinelConnections:
         finally:
             self._nursery = None
 
-    def send(self, sentinel: str, request: VoteRequest) -> None:
+    def send(self, sentinel: str, request: object) -> None:
         """Send a request as soon as the previous one has been answered. Never waits."""
         mailbox = self._mailboxes.get(sentinel)
         if mailbox is None:
@@ -87,10 +96,10 @@ class SentinelConnections:
                 extra = MIN_TLS_HANDSHAKE_TIMEOUT_SECONDS if needs_handshake else 0.0
                 try:
                     reply = await connection.call(
-                        "SENTINEL", "SYNC-VOTE", encode(mailbox.request), extra_timeout=extra
+                        "SENTINEL", self._subcommand, encode(mailbox.request), extra_timeout=extra
                     )
                     response = decode(
-                        VoteResponse, reply if isinstance(reply, bytes | str) else b""
+                        self._response_type, reply if isinstance(reply, bytes | str) else b""
                     )
                 except (ConnectionError, ErrorReply, ValueError) as error:
                     self._note_failure(sentinel, mailbox, error)

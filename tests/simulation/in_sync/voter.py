@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from sentrio.node.replication.sync.machine.acceptor import Acceptor
 from sentrio.node.replication.sync.machine.messages import Vote, VoteRequest
+from sentrio.node.replication.sync.machine.record import Record
 
 if TYPE_CHECKING:
     from tests.simulation.in_sync.server import SimulatedServer
@@ -19,7 +20,7 @@ class Voter:
     def __init__(self, shard: Shard, name: str) -> None:
         self.name = name
         self.id = shard.generate_id(name)
-        self.saved: dict[str, Vote] = {}
+        self.saved: dict[str, Vote[Record]] = {}
         self.fails_saves = False
         self.monitored: str | None = None  # see `VoteResponse`
         self.acceptor: Acceptor | None = None  # None while it does not run

@@ -8,10 +8,27 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.node.replication.sync.machine.messages import Report, Vote, VoteRequest, VoteResponse
+from sentrio.node.replication.sync.machine.messages import (
+    Ballot,
+    D,
+    Report,
+    Vote,
+    VoteRequest,
+    VoteResponse,
+)
+from sentrio.node.replication.sync.machine.record import Record
 
 REPORT_VALIDITY_MS: Final = 5_000
 """How long a node counts as running after its last request, unless its connection closes."""
+
+
+def cast_vote(vote: Vote[D], ballot: Ballot | None, proposal: D | None) -> Vote[D]:
+    """Return the vote after a request about the epoch that follows the vote's record."""
+    if ballot is None or (vote.promised is not None and ballot < vote.promised):
+        return vote
+    if proposal is None:
+        return Vote(vote.record, ballot, vote.accepted, vote.proposal)
+    return Vote(vote.record, ballot, ballot, proposal)
 
 
 class Acceptor:
@@ -23,7 +40,7 @@ class Acceptor:
 
     def __init__(self, voter: str = "") -> None:
         self.voter = voter
-        self.votes: dict[str, Vote] = {}  # by shard
+        self.votes: dict[str, Vote[Record]] = {}  # by shard
         self.unsaved = False
         # By run: the shard, the last report, and when it arrived.
         self._reports: dict[str, tuple[str, Report, int]] = {}
@@ -34,12 +51,8 @@ class Acceptor:
         epoch = 0 if request.record is None else request.record.epoch
         if epoch > vote.epoch:
             vote = Vote(request.record)
-        ballot = request.ballot
-        if ballot and epoch == vote.epoch and (vote.promised is None or ballot >= vote.promised):
-            if request.proposal is None:
-                vote = Vote(vote.record, ballot, vote.accepted, vote.proposal)
-            else:
-                vote = Vote(vote.record, ballot, ballot, request.proposal)
+        if epoch == vote.epoch:
+            vote = cast_vote(vote, request.ballot, request.proposal)
         if vote is not before and vote != before:
             self.votes[request.shard] = vote
             self.unsaved = True

@@ -7,10 +7,10 @@ versions work together.
 from __future__ import annotations
 
 import json
-from dataclasses import asdict, fields, is_dataclass
+from dataclasses import fields, is_dataclass
 from functools import cache
 from types import UnionType
-from typing import Any, TypeVar, get_args, get_origin, get_type_hints
+from typing import Any, TypeVar, Union, get_args, get_origin, get_type_hints
 
 T = TypeVar("T")
 
@@ -24,7 +24,11 @@ def encode(value: Any) -> bytes:
     >>> decode(Ballot, b'{"round":1,"run":"a"}')
     Ballot(round=1, run='a')
     """
-    return json.dumps(asdict(value), separators=(",", ":")).encode()
+    return json.dumps(value, separators=(",", ":"), default=_list_values).encode()
+
+
+def _list_values(value: Any) -> dict[str, object]:
+    return {name: getattr(value, name) for name in value.__dataclass_fields__}
 
 
 def decode(kind: type[T], text: bytes | str) -> T:
@@ -37,14 +41,15 @@ def decode(kind: type[T], text: bytes | str) -> T:
 
 
 def _convert(kind: Any, value: object, name: str) -> Any:
-    if isinstance(kind, UnionType):  # always X | None
+    origin = get_origin(kind) or kind
+    if origin in (UnionType, Union):  # always X | None
         return None if value is None else _convert(get_args(kind)[0], value, name)
-    if get_origin(kind) is tuple and isinstance(value, list):
+    if origin is tuple and isinstance(value, list):
         return tuple(_convert(get_args(kind)[0], item, name) for item in value)
-    if isinstance(kind, type) and is_dataclass(kind) and isinstance(value, dict):
+    if isinstance(origin, type) and is_dataclass(origin) and isinstance(value, dict):
         given = [(key, hint) for key, hint in _list_fields(kind) if key in value]
         try:
-            return kind(**{key: _convert(hint, value[key], key) for key, hint in given})
+            return origin(**{key: _convert(hint, value[key], key) for key, hint in given})
         except TypeError:
             raise ValueError(f"'{name}' lacks a field") from None
     # Names end up in INFO and in log lines.
@@ -55,5 +60,10 @@ def _convert(kind: Any, value: object, name: str) -> Any:
 
 @cache
 def _list_fields(kind: Any) -> list[tuple[str, Any]]:
-    hints = get_type_hints(kind)
-    return [(field.name, hints[field.name]) for field in fields(kind)]
+    """Return the names and types of a dataclass's fields. It may be generic in one parameter."""
+    origin = get_origin(kind) or kind
+    hints = get_type_hints(origin)
+    for name, hint in hints.items():
+        if getattr(hint, "__parameters__", ()):
+            hints[name] = hint[get_args(kind)]
+    return [(field.name, hints[field.name]) for field in fields(origin)]

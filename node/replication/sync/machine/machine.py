@@ -20,7 +20,7 @@ from typing import Final, Protocol
 from sentrio.node.replication.sync.machine.commit import GRANT_MS
 from sentrio.node.replication.sync.machine.in_sync_set import InSyncSet
 from sentrio.node.replication.sync.machine.messages import Report, VoteRequest, VoteResponse
-from sentrio.node.replication.sync.machine.proposer import Proposer
+from sentrio.node.replication.sync.machine.proposer import RecordProposer
 from sentrio.node.replication.sync.machine.record import Member, Record
 from sentrio.node.replication.sync.machine.recovery import choose_successor, list_missing
 from sentrio.node.replication.sync.machine.state import (
@@ -473,8 +473,8 @@ class SyncMachine:
             self.resumed_at = now
         self._now = now
 
-    def _make_proposer(self) -> Proposer:
-        return Proposer(self.record, self.settings.sentinels, self.run, self._random)
+    def _make_proposer(self) -> RecordProposer:
+        return RecordProposer(self.record, self.settings.sentinels, self.run, self._random)
 
     def _save(self) -> None:
         state = self.state

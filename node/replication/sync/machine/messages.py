@@ -7,8 +7,24 @@ with a request, and messages may be lost, repeated or reordered.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Generic, Protocol, TypeVar
 
 from sentrio.node.replication.sync.machine.record import Record
+
+
+class Decree(Protocol):
+    """What one instance of Paxos decides: a shard's record, or a batch of a cluster's catalog."""
+
+    @property
+    def epoch(self) -> int:
+        """The number of the instance."""
+
+    @property
+    def voters(self) -> tuple[str, ...]:
+        """The IDs of the sentinels of which a majority decides the next instance."""
+
+
+D = TypeVar("D", bound=Decree)
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -56,18 +72,18 @@ class VoteRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class Vote:
-    """What a sentinel stores durably about a shard.
+class Vote(Generic[D]):
+    """What a sentinel stores durably about a shard, or about a catalog.
 
     record      the newest one that it knows to be decided
     promised    for the next record, it accepts no lower ballot
     accepted    the ballot with which it has accepted ``proposal`` as the next record
     """
 
-    record: Record | None = None
+    record: D | None = None
     promised: Ballot | None = None
     accepted: Ballot | None = None
-    proposal: Record | None = None
+    proposal: D | None = None
 
     @property
     def epoch(self) -> int:
@@ -87,6 +103,6 @@ class VoteResponse:
 
     shard: str
     voter: str
-    vote: Vote
+    vote: Vote[Record]
     reports: tuple[Report, ...]
     monitored: str | None = None

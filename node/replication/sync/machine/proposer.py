@@ -1,4 +1,4 @@
-"""The node's side of Paxos: changes the shard's record by compare-and-set on its epoch.
+"""The node's side of Paxos: changes a record, or a catalog, by compare-and-set on its epoch.
 
 The voters of a record decide on the next one, which may name other voters. The first record has no
 predecessor, and needs all configured sentinels. So a node that has lost its files cannot begin a
@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from random import Random
-from typing import Final
+from typing import Any, Final, Generic, Protocol, TypeVar
 
-from sentrio.node.replication.sync.machine.messages import Ballot, Report, Vote, VoteResponse
+from sentrio.node.replication.sync.machine.messages import Ballot, D, Report, Vote, VoteResponse
 from sentrio.node.replication.sync.machine.record import Record
 
 MAX_BACKOFF_MS: Final = 50  # after another node's higher ballot; doubles with each
@@ -19,7 +19,22 @@ MAX_BACKOFF_DOUBLINGS: Final = 5
 RESPONSE_VALIDITY_MS: Final = 1_000  # for the reports and the monitored master in a response
 
 
-class Proposer:
+class Response(Protocol):
+    """A sentinel's response."""
+
+    @property
+    def voter(self) -> str:
+        """The sentinel's ID."""
+
+    @property
+    def vote(self) -> Vote[Any]:
+        """What the sentinel stores."""
+
+
+R = TypeVar("R", bound=Response)
+
+
+class Proposer(Generic[D, R]):
     """The decision on the record that follows ``base``. Each epoch gets a new instance.
 
     ``ballot`` and ``proposal`` are what the sentinels are to be sent. ``own`` is the value that
@@ -28,13 +43,13 @@ class Proposer:
     """
 
     def __init__(
-        self, base: Record | None, sentinels: tuple[str, ...], run: str, random: Random
+        self, base: D | None, sentinels: tuple[str, ...], run: str, random: Random
     ) -> None:
         self.base = base
         self.sentinels = sentinels  # the configured addresses
         self.ballot: Ballot | None = None
-        self.proposal: Record | None = None
-        self.own: Record | None = None
+        self.proposal: D | None = None
+        self.own: D | None = None
         # An operator lets the configured sentinels decide, if all agree, though they are no voters.
         self.is_forced = False
         self.retry_at = 0  # no new ballot before this time
@@ -43,11 +58,11 @@ class Proposer:
         self._round = 0  # the highest one seen
         self._defeats = 0
         # The last response of each sentinel in this epoch, and when it arrived, by address.
-        self._responses: dict[str, tuple[VoteResponse, int]] = {}
+        self._responses: dict[str, tuple[R, int]] = {}
 
-    def receive(self, sentinel: str, response: VoteResponse, now: int) -> Record | None:
+    def receive(self, sentinel: str, response: R, now: int) -> D | None:
         """Process a response. Return the record that it shows to be decided after ``base``."""
-        vote = response.vote
+        vote: Vote[D] = response.vote
         epoch = 0 if self.base is None else self.base.epoch
         if vote.epoch != epoch:
             return vote.record if vote.epoch > epoch else None
@@ -63,7 +78,7 @@ class Proposer:
                 self._defeats += 1
         return None
 
-    def advance(self, wanted: Record | None, prepare: Callable[[Record], bool], now: int) -> bool:
+    def advance(self, wanted: D | None, prepare: Callable[[D], bool], now: int) -> bool:
         """Take the next step towards ``wanted``. Return whether there is something new to send.
 
         ``prepare`` is called before ``wanted`` is first proposed, and refuses by returning False.
@@ -86,15 +101,15 @@ class Proposer:
             self.proposal = self.own
         return self.proposal is not None
 
-    def _find_accepted(self) -> Record | None:
+    def _find_accepted(self) -> D | None:
         """Return the value that may have been decided already, and so must be proposed again."""
-        votes = [response.vote for response, _ in self._responses.values()]
+        votes: list[Vote[D]] = [response.vote for response, _ in self._responses.values()]
         accepted = {
             v.accepted: v.proposal for v in votes if v.accepted and v.promised == self.ballot
         }
         return accepted[max(accepted)] if accepted else None
 
-    def _has_quorum(self, agrees: Callable[[Vote], bool]) -> bool:
+    def _has_quorum(self, agrees: Callable[[Vote[D]], bool]) -> bool:
         agreeing = {r.voter for r in self._list_responses() if agrees(r.vote)}
         if self.base is not None:
             voters = self.base.voters
@@ -102,7 +117,7 @@ class Proposer:
                 return True
         return (self.base is None or self.is_forced) and 0 < len(agreeing) == len(self.sentinels)
 
-    def _list_responses(self, since: int | None = None) -> list[VoteResponse]:
+    def _list_responses(self, since: int | None = None) -> list[R]:
         return [
             response
             for sentinel, (response, at) in self._responses.items()
@@ -122,6 +137,10 @@ class Proposer:
         """Return how many voters of ``base`` have answered since that time."""
         answered = {response.voter for response in self._list_responses(since)}
         return len(answered if self.base is None else answered.intersection(self.base.voters))
+
+
+class RecordProposer(Proposer[Record, VoteResponse]):
+    """The decision on a shard's next record. The responses also report on the shard's nodes."""
 
     def list_reports(self, now: int) -> list[Report]:
         """Return the recent reports of the shard's nodes, with repetitions."""

@@ -7,7 +7,7 @@ from random import Random
 
 from sentrio.node.replication.sync.machine.acceptor import REPORT_VALIDITY_MS, Acceptor
 from sentrio.node.replication.sync.machine.messages import Ballot, Report, Vote, VoteRequest
-from sentrio.node.replication.sync.machine.proposer import Proposer
+from sentrio.node.replication.sync.machine.proposer import RecordProposer
 from sentrio.node.replication.sync.machine.record import Member, Record
 
 ADDRESSES = ("1", "2", "3")
@@ -31,7 +31,7 @@ class Candidate:
     """A proposer that wants itself in the record after BASE."""
 
     def __init__(self, name: str, acceptors: dict[str, Acceptor]) -> None:
-        self.proposer = Proposer(BASE, ADDRESSES, name, Random(1))
+        self.proposer = RecordProposer(BASE, ADDRESSES, name, Random(1))
         self.wanted = make_record(2, name)
         self.may_propose = True
         self._acceptors = acceptors

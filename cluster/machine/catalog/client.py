@@ -1,0 +1,325 @@
+"""Finds or founds the cluster's catalog, and decides when a node polls and proposes.
+
+A cluster is formed by Redis's commands, often before any sentinel runs. The recorded master of
+slot 0 then founds a catalog under a random ID. The other nodes learn the ID from the bus, and enter
+themselves and their slots.
+
+Proposers that compete slow each other down. Nodes therefore take turns in the order of their IDs,
+and each proposal carries all that its node knows about the others.
+"""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Final
+
+from sentrio.cluster.machine.catalog.planner import CatalogPlanner
+from sentrio.cluster.machine.catalog.view import Announcement, CatalogView
+from sentrio.cluster.machine.message import Packet, Publication
+from sentrio.cluster.machine.state import FAIL, PFAIL, SYNC, ClusterNode, random_name, slot_bits
+from sentrio.node.replication.sync.catalog.follower import CatalogFollower
+
+if TYPE_CHECKING:
+    from sentrio.cluster.machine.machine import Machine
+    from sentrio.node.replication.sync.catalog.contents import Batch
+    from sentrio.node.replication.sync.catalog.messages import CatalogResponse
+
+# Between two polls of all sentinels: normally, while a node of the own shard seems to be down, and
+# while a command or this node's own recovery waits.
+IDLE_POLL_MS: Final = 10_000
+ALERT_POLL_MS: Final = 1_000
+FAST_POLL_MS: Final = 200
+# While another shard's node seems to be down, the cluster as a whole polls once in this time.
+CLUSTER_POLL_MS: Final = 250
+TURN_MS: Final = 300  # for each node ahead of this one to make its proposal
+ANSWER_TIMEOUT_MS: Final = 1_000  # after which a node without the sentinels' answer pings again
+MAX_QUORUM_AGE_MS: Final = 2_000  # of the answers on which an operator's command relies
+URGENT_MS: Final = 500  # for how long :meth:`CatalogClient.expedite` lasts
+
+
+class CatalogClient:
+    """One node's connection with the catalog. ``follower`` is None while it knows of none."""
+
+    def __init__(self, machine: Machine) -> None:
+        self.view = CatalogView(machine)
+        self.planner = CatalogPlanner(machine, self.view)
+        self.follower: CatalogFollower | None = None
+        self.deadline = sys.maxsize  # when the next tick is needed
+        self._machine = machine
+        self._state = machine.state
+        self._abandoned: set[str] = set()  # the IDs of catalogs that their sentinels have lost
+        self._published: tuple[object, ...] = ()  # what the other nodes have last been told
+        self._broadcast: tuple[object, ...] = ()  # the same, with all that a broadcast carries
+        self._planned: tuple[object, ...] = ()  # the inputs of the last plan, if that was empty
+        self._poll_interval = IDLE_POLL_MS
+        self._urgent_until = 0
+        self._waiting_since = 0  # for this node's turn to propose; 0: it wants no change
+        self._founder_since = 0  # since when no master with a lower slot has taken part
+        self._founder_nodes = 0  # how many nodes were known then
+
+    @property
+    def is_enabled(self) -> bool:
+        """Whether this node has synchronous replication."""
+        return bool(self._machine.shard.driver.list_sentinels())
+
+    @property
+    def is_binding(self) -> bool:
+        """Whether a catalog decides on this node's slots, even if the node has no copy yet."""
+        return (
+            bool(self._state.catalog) and self._state.myself.name not in self.view.topology.removed
+        )
+
+    @property
+    def epoch(self) -> int:
+        """The epoch of this node's copy of the catalog, or 0."""
+        return 0 if self.follower is None else self.follower.catalog.epoch
+
+    @property
+    def has_quorum(self) -> bool:
+        """Whether a majority of the catalog's sentinels has answered a moment ago."""
+        since = self._machine.now - MAX_QUORUM_AGE_MS
+        return self.follower is not None and self.follower.has_quorum(since)
+
+    def expedite(self) -> None:
+        """Poll soon, and propose without waiting for this node's turn, because a client waits."""
+        self._urgent_until = self._machine.now + URGENT_MS
+
+    def note_promotion(self) -> None:
+        """Note that this node has begun to serve as its shard's recorded master."""
+        self._planned = ()
+
+    # The catalog's identity.
+
+    def adopt(self, id: str) -> None:
+        """Follow the catalog with this ID, unless this node has one."""
+        if id and not self._state.catalog and id not in self._abandoned and self.is_enabled:
+            self._state.catalog = id
+            self._machine.save()
+
+    def leave(self) -> None:
+        """Stop following the catalog, and continue with Redis's rules."""
+        self.follower = None
+        self.deadline = sys.maxsize
+        self._state.catalog = ""
+        self.view.clear()
+        self.planner = CatalogPlanner(self._machine, self.view)
+        self._machine.shard.leave_catalog()
+        self._machine.save()
+        self._machine.recheck_state()
+
+    def _follow(self, id: str) -> None:
+        machine = self._machine
+        send = machine.shard.driver.send_to_sentinel
+        self.follower = CatalogFollower(id, machine.myself.name, send, machine.random)
+        self.follower.sentinels = machine.shard.driver.list_sentinels()
+
+    def _may_found(self) -> bool:
+        """Return whether this node is the one to found a catalog, and no other can have one."""
+        machine = self._machine
+        view = self.view
+        others = self._state.others()
+        slots = slot_bits(machine.myself.slots)
+        lower = (slots & -slots) - 1
+        has_heard_all = not machine.failures.is_in_minority and all(
+            node.flags & (FAIL | PFAIL)
+            or (node.name in view.announcements if node.flags & SYNC else node.data_received)
+            for node in others
+        )
+        if not machine.shard.is_serving or not slots or (others and not has_heard_all):
+            return False
+        if not lower:
+            return True
+        # The owner of slot 0 may be about to join, or to switch synchronous replication on.
+        is_first = not any(view.takes_part(n) and slot_bits(n.slots) & lower for n in others)
+        if not is_first or not others or len(others) != self._founder_nodes:
+            self._founder_since, self._founder_nodes = machine.now, len(others)
+        return machine.now - (self._founder_since or machine.now) > machine.settings.node_timeout
+
+    # The bus.
+
+    def publish(self) -> Publication | None:
+        """Return what this node's pings say about the sentinels' decisions."""
+        if not self.is_enabled:
+            return None
+        master_epoch = self._machine.shard.driver.master_epoch()
+        return Publication(self._state.catalog, self.epoch, master_epoch)
+
+    def process_ping(self, sender: ClusterNode, packet: Packet) -> None:
+        """Process the ping or pong of a known node."""
+        publication = packet.publication
+        if publication is not None and packet.shard is not None:
+            self.view.announce(sender, Announcement(publication, packet.shard, packet.master))
+            self.adopt(publication.catalog)
+            if self.follower is not None and publication.catalog == self.follower.id:
+                self.follower.note_epoch(publication.epoch, self._machine.now)
+        elif not sender.flags & SYNC:
+            self.view.forget(sender)
+        if self.epoch:
+            self.planner.note_ping(sender)
+
+    def _describe_myself(self) -> tuple[object, ...]:
+        """Return what other nodes learn about this one from its pings alone."""
+        machine = self._machine
+        myself = machine.myself
+        # Clients are not told of replicas with the offset 0.
+        has_data = myself.is_master or machine.driver.replication_offset() != 0
+        epoch = 0 if self.view.lists_shard(myself) else myself.config_epoch
+        return (
+            *(self.is_enabled, machine.shard.driver.master_epoch(), has_data, epoch, myself.shard),
+            *(myself.address, myself.hostname, myself.human_name, myself.client_addresses.text),
+        )
+
+    def _announce_changes(self) -> None:
+        """Tell all nodes what quiet links would otherwise never bring to them."""
+        old, new = self._published, self._describe_myself()
+        self._published = new
+        if old and new != old and (old[0] or new[0]):
+            self._machine.schedule_pong_broadcast()
+
+    def admit_broadcast(self) -> bool:
+        """Note that this node's state is about to be sent to all. Return False if they have it."""
+        myself = self._machine.myself
+        self._published = self._describe_myself()
+        old = self._broadcast
+        self._broadcast = (self._published, self.publish(), myself.master, myself.slots)
+        self._broadcast += (myself.config_epoch,)
+        return old != self._broadcast or not self.view.is_in_force
+
+    # The sentinels.
+
+    def receive(self, sentinel: str, response: CatalogResponse, now: int) -> None:
+        """Process the response of the sentinel at this address."""
+        machine = self._machine
+        machine.now = now
+        follower = self.follower
+        if follower is None:
+            return
+        self._planned = ()
+        epoch = follower.catalog.epoch
+        changes = follower.receive(sentinel, response, now)
+        if follower.catalog.epoch == epoch:
+            return
+        self._waiting_since = 0
+        self.adopt(follower.id)
+        self.planner.note_entries(self.view.apply(changes))
+        if not epoch:
+            machine.recheck_state()
+            for node in self._state.others():
+                if node.name in self.view.announcements:
+                    self.planner.note_ping(node)
+        self._update_health()
+
+    def advance(self) -> None:
+        """Do the work that can wait for a tick."""
+        machine = self._machine
+        self._announce_changes()
+        if not self.is_enabled:
+            return
+        if not self._state.catalog:
+            for announcement in self.view.announcements.values():
+                self.adopt(announcement.publication.catalog)
+            if self.follower is None and not self.is_binding and self._may_found():
+                self._follow(random_name(machine.random))
+        follower = self.follower
+        if follower is None:
+            return
+        if (
+            self._state.catalog
+            and follower.is_lost(machine.now)
+            and machine.shard.driver.trusts_sentinels()
+        ):
+            machine.log(
+                "warning",
+                f"The sentinels have lost the catalog {follower.id}. The masters will enter their "
+                "slots in a new one.",
+            )
+            self._abandoned.add(follower.id)
+            self.leave()
+            return
+        self._update_health()
+
+    def _update_health(self) -> None:
+        """Decide whether the bus may be quiet, and how often to ask the sentinels."""
+        assert self.follower is not None
+        machine = self._machine
+        myself = machine.myself
+        topology = self.view.topology
+        since = self.follower.unanswered_since
+        is_answered = not since or machine.now - since < ANSWER_TIMEOUT_MS
+        is_in_force = is_answered and myself.name in topology.nodes
+        interval = IDLE_POLL_MS if is_answered and self.follower.catalog.epoch else ALERT_POLL_MS
+        if myself.name in topology.failed:
+            interval = FAST_POLL_MS if is_answered else ALERT_POLL_MS
+        for node in self._state.others():
+            if node.name not in topology.nodes:
+                is_in_force &= node.in_handshake or self.view.takes_part(node)
+            elif not node.failed and (node.suspect or node.link is None or not node.link.open):
+                nodes = 0 if node.shard == myself.shard else len(topology.nodes)
+                interval = min(interval, max(ALERT_POLL_MS, nodes * CLUSTER_POLL_MS))
+        self.view.is_in_force = is_in_force
+        self._poll_interval = interval
+
+    def review(self) -> None:
+        """Propose what this node wants, and send the requests that are due. Follows each event."""
+        machine = self._machine
+        sentinels = machine.shard.driver.list_sentinels()
+        if not sentinels:
+            if self.follower is not None or self._state.catalog:
+                self.leave()
+            return
+        if self._state.catalog and (
+            self.follower is None or self.follower.id != self._state.catalog
+        ):
+            self._follow(self._state.catalog)
+        follower = self.follower
+        if follower is None:
+            return
+        follower.sentinels = sentinels
+        is_urgent = machine.now < self._urgent_until or machine.shard.is_waiting
+        self.deadline = sys.maxsize
+        wanted = self._plan(follower, is_urgent or bool(self.planner.removals))
+        follower.advance(wanted, FAST_POLL_MS if is_urgent else self._poll_interval, machine.now)
+        self.deadline = min(self.deadline, follower.deadline)
+        if follower.must_announce:
+            follower.must_announce = False
+            machine.schedule_pong_broadcast()
+
+    def _plan(self, follower: CatalogFollower, is_urgent: bool) -> Batch | None:
+        """Return the batch to propose now, if there is one and it is this node's turn."""
+        machine = self._machine
+        planner = self.planner
+        catalog = follower.catalog
+        is_founder = not self._state.catalog and machine.shard.is_serving
+        if not (is_founder or (catalog.epoch and self.is_binding)):
+            return None
+        myself = machine.myself
+        inputs = (myself.slots, myself.config_epoch, myself.master, self._published)
+        if inputs == self._planned and not (is_urgent or planner.news):
+            return None
+        draft = planner.plan_own(follower)
+        voters = planner.find_voters(follower)
+        is_own = bool(draft.list_changes()) or voters != catalog.voters
+        if not is_own and not planner.news:
+            self._waiting_since = 0
+            self._planned = inputs
+            return None
+        self._planned = ()
+        self._waiting_since = self._waiting_since or machine.now
+        turn = self._waiting_since + (0 if is_urgent else self._count_ahead(is_own) * TURN_MS)
+        if machine.now < turn:
+            self.deadline = turn
+            return None
+        planner.add_news(draft)
+        changes = draft.list_changes()
+        if not changes and voters == catalog.voters:
+            planner.news.clear()
+            return None
+        return catalog.draft(changes, voters)
+
+    def _count_ahead(self, is_own: bool) -> int:
+        """Return how many nodes propose before this one. Those with own changes come first."""
+        name = self._state.myself.name
+        waiting = self.planner.list_waiting()
+        if is_own:
+            return sum(other < name for other in waiting)
+        return len(waiting) + sum(other < name for other in self.view.topology.nodes)

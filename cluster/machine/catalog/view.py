@@ -1,0 +1,262 @@
+"""Makes a node's view of the other nodes and their slots follow the catalog."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from sentrio.cluster.machine.state import (
+    ADDRESSES,
+    EXTENSIONS,
+    FAIL,
+    MASTER,
+    NOFAILOVER,
+    SYNC,
+    ClusterNode,
+    slot_bits,
+)
+from sentrio.node.replication.sync.catalog.topology import (
+    NODE,
+    REMOVED,
+    CatalogTopology,
+    NodeEntry,
+    ShardEntry,
+)
+
+if TYPE_CHECKING:
+    from sentrio.cluster.machine.machine import Machine
+    from sentrio.cluster.machine.message import Publication
+    from sentrio.node.replication.sync.catalog.contents import Changes
+
+
+class Announcement(NamedTuple):
+    """What a node has said about itself in its last ping or pong."""
+
+    publication: Publication
+    shard: str
+    master: str
+
+
+class CatalogView:
+    """The catalog's topology, and its consequences for the cluster's state.
+
+    announcements   by node ID
+    is_in_force     the catalog lists this node, its sentinels answer, and no node depends on
+                    gossip. The client sets it in each tick.
+    """
+
+    def __init__(self, machine: Machine) -> None:
+        self.topology = CatalogTopology()
+        self.announcements: dict[str, Announcement] = {}
+        self.is_in_force = False
+        self._machine = machine
+        self._state = machine.state
+        # By shard, the latest promotion that the bus has announced: its epoch, and the node's ID.
+        self._promotions: dict[str, tuple[int, str]] = {}
+        self._is_stale = False
+
+    # Queries.
+
+    def lists(self, node: ClusterNode) -> bool:
+        """Return whether the catalog lists a node."""
+        return node.name in self.topology.nodes
+
+    def lists_shard(self, node: ClusterNode) -> bool:
+        """Return whether the catalog lists a node, and decides on the slots of its shard."""
+        return node.name in self.topology.nodes and node.shard in self.topology.shards
+
+    def takes_part(self, node: ClusterNode) -> bool:
+        """Return whether a node has, or may have, synchronous replication."""
+        if node.flags & SYNC or self.lists(node):
+            return True
+        # Such nodes always have the flag, which `nodes.conf` and gossip keep.
+        return not node.data_received and node.flags & NOFAILOVER != 0
+
+    def is_quiet(self, node: ClusterNode) -> bool:
+        """Return whether this node needs no regular pings from and to another one."""
+        return (
+            self.is_in_force
+            and node.name in self.topology.nodes
+            and node.shard != self._state.myself.shard
+            and (node.name in self.announcements or node.ping_sent != 0)
+        )
+
+    def find_head(self, shard: str) -> ClusterNode | None:
+        """Return a listed shard's recorded master, unless it is unknown or has stepped down."""
+        entry = self.topology.shards[shard]
+        epoch, name = self._promotions.get(shard, (0, ""))
+        node = self._state.find(name if epoch > entry.master_epoch else entry.master)
+        return node if node is not None and node.is_master and node.shard == shard else None
+
+    def find_foreign_slots(self) -> int:
+        """Return the slots, as bits, of the masters without synchronous replication."""
+        slots = 0
+        for node in self._state.others():
+            if node.slot_count and not self.takes_part(node):
+                slots |= slot_bits(node.slots)
+        return slots
+
+    # Events.
+
+    def invalidate(self) -> None:
+        """Have :meth:`refresh` compare the state with the catalog."""
+        self._is_stale = True
+
+    def clear(self) -> None:
+        """Forget the catalog. The state stays as it is, and gossip takes over."""
+        self.topology = CatalogTopology()
+        self.is_in_force = False
+        self._promotions.clear()
+
+    def forget(self, node: ClusterNode) -> None:
+        """Note that a node has been removed from the state."""
+        self.announcements.pop(node.name, None)
+
+    def announce(self, node: ClusterNode, announcement: Announcement) -> None:
+        """Note a node's ping. A promotion counts at once, before the catalog has it."""
+        old = self.announcements.get(node.name)
+        self.announcements[node.name] = announcement
+        self._is_stale |= old is None or old[1:] != announcement[1:]
+        epoch = announcement.publication.master_epoch
+        if epoch > self._promotions.get(announcement.shard, (0, ""))[0]:
+            self._promotions[announcement.shard] = (epoch, node.name)
+            self._is_stale = True
+
+    def apply(self, changes: Changes) -> list[str]:
+        """Apply changes of the catalog. Return the IDs of the nodes whose entries have changed."""
+        topology = self.topology
+        changed = topology.apply(changes)
+        names = [name for kind, name in changed if kind in (NODE, REMOVED)]
+        others = [name for name in names if name != self._state.myself.name]
+        for name in others:
+            if name in topology.nodes:
+                self._update_node(name, topology.nodes[name])
+            elif name in topology.removed:
+                self._remove_node(name)
+        for name in others:
+            node = self._state.find(name)
+            if node is not None and name in topology.nodes and not self._is_in_contact(node):
+                self._adopt_role(node, topology.nodes[name])
+        for shard, (epoch, _) in list(self._promotions.items()):
+            if shard not in topology.shards or epoch <= topology.shards[shard].master_epoch:
+                del self._promotions[shard]
+        for _, name in changed:
+            if name in topology.shards:
+                self._adopt_master(name, topology.shards[name])
+        self._is_stale = True
+        return names
+
+    def _is_in_contact(self, node: ClusterNode) -> bool:
+        """Return whether the bus has recent word from a node, which the catalog may lag behind."""
+        machine = self._machine
+        is_linked = node.link is not None and node.link.open and node.name in self.announcements
+        return is_linked and machine.now - node.data_received < machine.settings.node_timeout // 2
+
+    def _update_node(self, name: str, entry: NodeEntry) -> None:
+        machine = self._machine
+        node = self._state.find(name)
+        address = (entry.ip, entry.port, entry.bus_port, entry.tls_port)
+        if node is None:
+            if not entry.ip:
+                return
+            node = ClusterNode(name, MASTER | NOFAILOVER, machine.now)
+            node.shard, node.hostname = entry.shard, entry.hostname
+            node.move_to(address)
+            self._state.forgotten.pop(name, None)
+            self._state.add(node)
+            machine.save()
+        elif entry.ip and node.address != address and not (node.link and node.link.open):
+            machine.gossip.move(node, address)
+        node.flags |= EXTENSIONS | ADDRESSES
+
+    def _remove_node(self, name: str) -> None:
+        machine = self._machine
+        node = self._state.find(name)
+        if node is None:
+            self._state.forget_name(name, machine.now + machine.settings.blacklist_ttl)
+        elif node is not machine.myself.master:
+            machine.log("notice", f"Node {name} has been removed from the cluster")
+            machine.forget(node, machine.now)
+
+    def _adopt_role(self, node: ClusterNode, entry: NodeEntry) -> None:
+        state = self._state
+        master = state.find(self.topology.find_master(node.name, entry))
+        before = (node.flags, node.master, node.shard)
+        if not entry.master:
+            state.make_master(node)
+        elif master is not None and master is not node:
+            state.unassign_all(node)
+            state.set_master(node, master)
+        node.shard = entry.shard
+        if before != (node.flags, node.master, node.shard):
+            self._machine.save()
+            self._machine.recheck_state()
+
+    def _adopt_master(self, shard: str, entry: ShardEntry) -> None:
+        node = self._state.find(entry.master)
+        listed = self.topology.nodes.get(entry.master)
+        if node is None or node is self._state.myself or listed is None or listed.shard != shard:
+            return
+        if not listed.master and not self._is_in_contact(node):
+            self._adopt_role(node, listed)
+        if node.config_epoch < entry.config_epoch:
+            node.config_epoch = entry.config_epoch
+            self._machine.save()
+        self._state.current_epoch = max(self._state.current_epoch, entry.config_epoch)
+
+    # The state.
+
+    def refresh(self) -> None:
+        """Give the nodes the catalog's health and slots, if the state may differ from it."""
+        if not self._is_stale:
+            return
+        self._is_stale = False
+        topology = self.topology
+        for node in self._state.others():
+            entry = topology.nodes.get(node.name)
+            if entry is not None:
+                self._adopt_health(node)
+                if node.is_replica and node.master is None:
+                    self._adopt_role(node, entry)
+        # A promoted master's own slots are the business of its shard's log.
+        kept = self._machine.shard.find_protected_slots()
+        for name, shard in topology.shards.items():
+            head = self.find_head(name)
+            if head is not None and not self._machine.shard.leads(name):
+                self._place_slots(head, shard, kept)
+
+    def _adopt_health(self, node: ClusterNode) -> None:
+        machine = self._machine
+        has_failed = node.name in self.topology.failed
+        if has_failed and not node.failed:
+            machine.log("notice", f"The sentinels report node {node.name} as failing.")
+            machine.failures.fail(node)
+        elif node.failed and not has_failed:
+            machine.log("notice", f"Clear FAIL state for node {node.name}: the sentinels reach it.")
+            node.flags &= ~FAIL
+            node.dialed_at = 0
+            machine.save()
+            machine.recheck_state()
+
+    def _place_slots(self, head: ClusterNode, entry: ShardEntry, kept: int) -> None:
+        machine = self._machine
+        state = self._state
+        had = slot_bits(head.slots)
+        state.unclaimed &= ~entry.slots
+        if had == entry.slots:
+            return
+        gained = entry.slots & ~had & ~kept
+        for node in state.others():
+            # By Redis's rules, that node has won the slots. The shard is about to release them.
+            if node.config_epoch > entry.config_epoch and not self.takes_part(node):
+                gained &= ~slot_bits(node.slots)
+        # Slots of another listed shard stay until that shard's master gets them.
+        lost = had & ~self.topology.slots
+        if not gained and not lost:
+            return
+        state.release(lost)
+        state.move(gained, head)
+        head.gained_at = machine.now
+        if gained & state.stale_slots:
+            machine.driver.delete_keys(gained & state.stale_slots)
+        machine.save()
+        machine.recheck_state()

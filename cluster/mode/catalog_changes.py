@@ -1,0 +1,143 @@
+"""Makes the commands that change the cluster wait for the sentinels' catalog.
+
+Such a command is postponed until a majority of the sentinels has answered, and is refused if none
+does. Its reply then waits until the catalog has the change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
+
+if TYPE_CHECKING:
+    from sentrio.cluster.machine.state import ClusterNode
+    from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.node.engine.blocking import Wait
+    from sentrio.node.engine.session import Session
+    from sentrio.node.server.server import Server
+
+# Both are less than a tool, or the source of an import, waits for a reply.
+MAX_PREPARATION_MS: Final = 2_000
+CONFIRMATION_TIMEOUT_MS: Final = 2_500
+MAX_JOIN_WAIT_MS: Final = 1_500  # for an empty master's replicas to join its in-sync set
+REFUSAL_MS: Final = 100  # for how long postponed commands are refused once their time is up
+NO_QUORUM: Final = (
+    b"TRYAGAIN The cluster cannot be changed, because no majority of sync-sentinels answers. Start "
+    b"them, or check sync-sentinels and the credentials for them."
+)
+NOT_REGISTERED: Final = (
+    b"TRYAGAIN The sentinels' catalog does not list this master yet. See cluster_catalog_* in "
+    b"CLUSTER INFO."
+)
+NOT_CONFIRMED: Final = Error(
+    b"TRYAGAIN No majority of sync-sentinels has confirmed the change in time. It may still take "
+    b"effect."
+)
+
+
+class CatalogChanges(Component):
+    """The commands that wait. ``first_slot_at``: when this empty master was first offered slots."""
+
+    def __init__(self, server: Server, cluster: ClusterMode) -> None:
+        super().__init__(server.engine)
+        self.first_slot_at = 0
+        self._server = server
+        self._cluster = cluster
+        self._obstacles: list[Callable[[], bytes]] = []  # of the postponed commands
+        self._postponed_at = 0
+        self._refusing_until = 0
+        self._waits: dict[Wait, Callable[[], bool]] = {}
+
+    def idle_time(self) -> float:
+        return 0.0 if self._obstacles else MAX_IDLE_SECONDS
+
+    def prepare(
+        self, session: Session, *, gains_slots: bool = False, source: ClusterNode | None = None
+    ) -> bool:
+        """Return whether a change may begin. If not, the caller postpones its command.
+
+        With ``gains_slots``, an empty master first gets its record, and gives its replicas time to
+        join the in-sync set. ``source`` is the slots' owner. Raises ReplyError.
+        """
+        cluster = self._cluster
+        machine = cluster.machine
+        if not cluster.sync.is_enabled:
+            return True
+        machine.now = now = cluster.now()
+        gains_slots &= machine.myself.is_master
+        is_from_peer = source is not None and machine.catalog.view.takes_part(source)
+        if gains_slots and not machine.shard.is_active and not self.first_slot_at:
+            self.first_slot_at = now
+            cluster.describe_shard()
+
+        def find_obstacle() -> bytes:
+            return self._find_obstacle(gains_slots, is_from_peer, session.deny_blocking)
+
+        obstacle = find_obstacle()
+        if not obstacle:
+            return True
+        if session.deny_blocking or now < self._refusing_until:
+            raise ReplyError(obstacle)
+        self._obstacles.append(find_obstacle)
+        self._postponed_at = self._postponed_at or now
+        machine.catalog.expedite()
+        cluster.settle()
+        self._server.end_idling()
+        return False
+
+    def _find_obstacle(self, gains_slots: bool, is_from_peer: bool, cannot_wait: bool) -> bytes:
+        """Return the error for a change that cannot begin yet, or nothing."""
+        machine = self._cluster.machine
+        catalog, shard = machine.catalog, machine.shard
+        if catalog.is_binding or is_from_peer:
+            if catalog.is_binding and not (
+                catalog.view.is_in_force if cannot_wait else catalog.has_quorum
+            ):
+                return NO_QUORUM
+            if (gains_slots or shard.is_serving) and not shard.is_registered:
+                return NOT_REGISTERED
+        if gains_slots and not cannot_wait and machine.now - self.first_slot_at <= MAX_JOIN_WAIT_MS:
+            in_sync = self._cluster.sync.in_sync
+            needed = 2 if machine.myself.working_replicas else 1
+            if in_sync is None or len(in_sync.record.members) < needed:
+                return NOT_REGISTERED
+        return b""
+
+    def await_change(
+        self, session: Session, argv: list[bytes], is_done: Callable[[], bool]
+    ) -> Reply:
+        """Block a client until the catalog has its change. In a transaction, reply at once."""
+        self._cluster.settle()
+        if session.deny_blocking or is_done():
+            return OK
+        wait = self.engine.blocking.wait(session, argv, CONFIRMATION_TIMEOUT_MS, NOT_CONFIRMED)
+        wait.unblockable = False
+        wait.on_end = self._forget_wait
+        self._waits[wait] = is_done
+        return NO_REPLY
+
+    def _forget_wait(self, wait: Wait) -> None:
+        del self._waits[wait]
+
+    def tick(self, now_ns: int) -> None:
+        self.review()
+
+    def review(self) -> None:
+        """Resume and answer the commands whose wait has ended."""
+        for wait in [wait for wait, is_done in self._waits.items() if is_done()]:
+            self.engine.blocking.finish(wait, OK)
+        if not self._obstacles:
+            return
+        machine = self._cluster.machine
+        machine.now = now = self._cluster.now()
+        if now - self._postponed_at > MAX_PREPARATION_MS:
+            self._refusing_until = now + REFUSAL_MS
+        elif any(find_obstacle() for find_obstacle in self._obstacles):
+            machine.catalog.expedite()
+            return
+        self._obstacles.clear()
+        self._postponed_at = 0
+        self.engine.blocking.resume_postponed()

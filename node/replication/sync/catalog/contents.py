@@ -1,0 +1,93 @@
+"""A copy of the catalog, and the batches of changes that bring a copy up to date."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final
+
+MAX_RECENT_BATCHES: Final = 64
+"""How many batches a copy remembers. A copy that is further behind gets a snapshot."""
+
+Changes = dict[str, str | None]
+"""New values by key. None deletes the key."""
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """The new value of one key. None deletes the key."""
+
+    key: str
+    value: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class Batch:
+    """The changes from the epoch ``since`` to ``epoch``. With ``since`` 0, it is a snapshot.
+
+    ``voters`` are the IDs of the sentinels of which a majority decides on the next epoch.
+    """
+
+    since: int
+    epoch: int
+    voters: tuple[str, ...]
+    changes: tuple[Change, ...] = ()
+
+
+class Catalog:
+    """One copy of a catalog. It is empty in epoch 0.
+
+    >>> first, second = Catalog(), Catalog()
+    >>> first.apply(first.draft({"a": "1", "b": "2"}, ("s1",)))
+    {'a': '1', 'b': '2'}
+    >>> first.apply(first.draft({"a": None}, ("s1",)))
+    {'a': None}
+    >>> second.apply(first.describe(since=0)), second.epoch
+    ({'b': '2'}, 2)
+    """
+
+    def __init__(self) -> None:
+        self.epoch = 0
+        self.voters: tuple[str, ...] = ()
+        self.entries: dict[str, str] = {}
+        self._recent: deque[Batch] = deque(maxlen=MAX_RECENT_BATCHES)
+
+    def draft(self, changes: Mapping[str, str | None], voters: tuple[str, ...]) -> Batch:
+        """Return the batch that would make these changes in the next epoch."""
+        return Batch(self.epoch, self.epoch + 1, voters, _pack(changes))
+
+    def describe(self, since: int) -> Batch:
+        """Return the batch that brings a copy from the epoch ``since`` to this copy's epoch."""
+        if since >= self.epoch:
+            return Batch(self.epoch, self.epoch, self.voters)
+        if not self._recent or since < self._recent[0].since:
+            return Batch(0, self.epoch, self.voters, _pack(self.entries))
+        changes: Changes = {}
+        for batch in self._recent:
+            if batch.epoch > since:
+                changes.update((change.key, change.value) for change in batch.changes)
+        return Batch(since, self.epoch, self.voters, _pack(changes))
+
+    def apply(self, batch: Batch) -> Changes:
+        """Apply a decided batch, unless it is old or leaves a gap. Return what has changed."""
+        if not batch.since <= self.epoch < batch.epoch:
+            return {}
+        changes: Changes = {change.key: change.value for change in batch.changes}
+        if batch.since:
+            self._recent.append(batch)
+        else:
+            changes = dict.fromkeys(self.entries) | changes
+            self._recent.clear()
+        changes = {key: value for key, value in changes.items() if self.entries.get(key) != value}
+        for key, value in changes.items():
+            if value is None:
+                del self.entries[key]
+            else:
+                self.entries[key] = value
+        self.epoch, self.voters = batch.epoch, batch.voters
+        return changes
+
+
+def _pack(changes: Mapping[str, str | None]) -> tuple[Change, ...]:
+    return tuple(Change(key, value) for key, value in changes.items())

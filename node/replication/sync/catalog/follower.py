@@ -1,0 +1,179 @@
+"""The node's side: keeps a copy of the catalog up to date, and proposes changes to it."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from random import Random
+from typing import Final
+
+from sentrio.node.replication.sync.catalog.contents import Batch, Catalog, Changes
+from sentrio.node.replication.sync.catalog.messages import CatalogRequest, CatalogResponse
+from sentrio.node.replication.sync.machine.proposer import Proposer
+from sentrio.node.replication.sync.machine.state import generate_id
+
+RETRY_INTERVAL_MS: Final = 200  # between two polls while a proposal or an epoch is awaited
+MIN_FETCH_INTERVAL_MS: Final = 100  # between two requests for epochs that other nodes announce
+FETCH_TIMEOUT_MS: Final = 1_000  # after which such an epoch is left to the regular polls
+RESPONSE_VALIDITY_MS: Final = 2_000
+
+
+class CatalogFollower:
+    """One node's copy of the catalog with the ID ``id``. Times are monotonic milliseconds.
+
+    ``send`` is called with a sentinel's address and a request, which may be lost. The caller calls
+    :meth:`advance` after each event, and when ``deadline`` is reached.
+
+    unanswered_since    when the sentinels were first polled without a majority's answer, or 0
+    must_announce       the sentinels have learned an epoch from this node. The caller tells the
+                        other nodes, and clears it.
+    """
+
+    def __init__(
+        self, id: str, node: str, send: Callable[[str, CatalogRequest], None], random: Random
+    ) -> None:
+        self.id = id
+        self.catalog = Catalog()
+        self.sentinels: tuple[str, ...] = ()
+        self.deadline = 0
+        self.unanswered_since = 0
+        self.must_announce = False
+        self._node = node
+        self._send = send
+        self._random = random
+        self._run = generate_id(random)
+        self._proposer = self._make_proposer()
+        # By address: the last response, and when it arrived.
+        self._responses: dict[str, tuple[CatalogResponse, int]] = {}
+        self._lagging: dict[str, int] = {}  # by address: the epoch of a sentinel that is behind
+        self._is_unannounced = False  # this node has seen the decision on its epoch first
+        self._polled_at = 0
+        self._fetched_at = 0
+        self._announced_epoch = 0  # that another node has, until ``_announced_until``
+        self._announced_until = 0
+        self._must_fetch = False
+
+    # Events.
+
+    def receive(self, sentinel: str, response: CatalogResponse, now: int) -> Changes:
+        """Process the response of the sentinel at this address. Return what has changed."""
+        if response.catalog != self.id or sentinel not in self.sentinels:
+            return {}
+        catalog = self.catalog
+        self._responses[sentinel] = (response, now)
+        decided = self._proposer.receive(sentinel, response, now)
+        changes = {} if decided is None else self._learn(decided, response.vote.epoch)
+        if response.vote.epoch >= catalog.epoch:
+            self._lagging.pop(sentinel, None)
+        elif self._lagging.get(sentinel) != response.vote.epoch:
+            self._lagging[sentinel] = response.vote.epoch
+            self._request(sentinel)
+        if self.has_quorum(self.unanswered_since):
+            self.unanswered_since = 0
+        if self._is_unannounced and 2 * len(self._lagging) < len(self.sentinels):
+            self._is_unannounced = False
+            self.must_announce = True
+        return changes
+
+    def _learn(self, batch: Batch, sentinel_epoch: int) -> Changes:
+        epoch = self.catalog.epoch
+        changes = self.catalog.apply(batch)
+        if self.catalog.epoch == epoch:
+            return {}
+        self._proposer = self._make_proposer()
+        if sentinel_epoch == epoch:
+            # A majority has accepted the batch, and no sentinel knows that yet.
+            self._is_unannounced = True
+            for sentinel in self.sentinels:
+                self._lagging.setdefault(sentinel, epoch)
+                self._request(sentinel)
+        return changes
+
+    def note_epoch(self, epoch: int, now: int) -> None:
+        """Fetch the changes up to an epoch that another node has announced.
+
+        Only the sentinels' word counts, so a false announcement costs a few requests at most.
+        """
+        if epoch > self.catalog.epoch and not (
+            epoch <= self._announced_epoch and now < self._announced_until
+        ):
+            self._announced_epoch, self._announced_until = epoch, now + FETCH_TIMEOUT_MS
+            self._must_fetch = True
+
+    def advance(self, wanted: Batch | None, interval: int, now: int) -> None:
+        """Take the next step towards a batch, if any, and send the requests that are due.
+
+        ``interval`` is the longest time between two polls of all sentinels.
+        """
+        assert wanted is None or wanted.since == self.catalog.epoch == wanted.epoch - 1
+        proposer = self._proposer
+        proposer.sentinels = self.sentinels
+        is_new = proposer.advance(wanted, lambda _: True, now)
+        is_behind = self.catalog.epoch < self._announced_epoch and now < self._announced_until
+        due = self._polled_at + interval
+        if proposer.ballot is not None or self._is_unannounced:
+            due = min(due, self._polled_at + RETRY_INTERVAL_MS)
+        elif is_behind and not self._must_fetch:
+            due = min(due, max(self._polled_at, self._fetched_at) + RETRY_INTERVAL_MS)
+        if is_new or now >= due:
+            self._poll(now)
+            due = now + min(interval, RETRY_INTERVAL_MS)
+        elif is_behind and self._must_fetch:
+            if now >= self._fetched_at + MIN_FETCH_INTERVAL_MS:
+                self._fetch(now)
+            due = min(due, self._fetched_at + MIN_FETCH_INTERVAL_MS)
+        self.deadline = min(due, proposer.retry_at) if proposer.retry_at > now else due
+
+    def _poll(self, now: int) -> None:
+        self._polled_at = now
+        self._must_fetch = False
+        self.unanswered_since = self.unanswered_since or now
+        for sentinel in self.sentinels:
+            self._request(sentinel)
+
+    def _fetch(self, now: int) -> None:
+        """Ask one sentinel, since all nodes fetch at the same time."""
+        self._fetched_at = now
+        self._must_fetch = False
+        answering = [name for name, (_, at) in self._responses.items() if at >= self._polled_at]
+        self._request(self._random.choice(answering or self.sentinels))
+
+    def _request(self, sentinel: str) -> None:
+        catalog, proposer = self.catalog, self._proposer
+        known = catalog.describe(self._lagging.get(sentinel, catalog.epoch))
+        request = CatalogRequest(self.id, self._node, known, proposer.ballot, proposer.proposal)
+        self._send(sentinel, request)
+
+    def _make_proposer(self) -> Proposer[Batch, CatalogResponse]:
+        catalog = self.catalog
+        base = catalog.describe(catalog.epoch) if catalog.epoch else None
+        return Proposer(base, self.sentinels, self._run, self._random)
+
+    # What the responses show.
+
+    def has_quorum(self, since: int) -> bool:
+        """Return whether a majority of the voters has answered since that time."""
+        return 2 * len(self._list_voters(since)) > len(self.catalog.voters)
+
+    def list_down(self, now: int) -> set[str] | None:
+        """Return the nodes that most voters consider down. None: too few have answered recently."""
+        responses = self._list_voters(now - RESPONSE_VALIDITY_MS).values()
+        voters = len(self.catalog.voters)
+        if 2 * len(responses) <= voters:
+            return None
+        counts = Counter(name for response in responses for name in response.down)
+        return {name for name, count in counts.items() if 2 * count > voters}
+
+    def is_lost(self, now: int) -> bool:
+        """Return whether all configured sentinels have answered, and are no majority of voters."""
+        since = now - RESPONSE_VALIDITY_MS
+        answering = [name for name, (_, at) in self._responses.items() if at >= since]
+        return set(answering) >= set(self.sentinels) and not self.has_quorum(since)
+
+    def _list_voters(self, since: int) -> dict[str, CatalogResponse]:
+        voters = self.catalog.voters
+        return {
+            response.voter: response
+            for response, at in self._responses.values()
+            if at >= since and response.voter in voters
+        }

@@ -1,0 +1,44 @@
+"""The messages about a catalog between a node and a sentinel.
+
+Each states all that its sender knows and wants, so messages may be lost, repeated or reordered.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from sentrio.node.replication.sync.catalog.contents import Batch
+from sentrio.node.replication.sync.machine.messages import Ballot, Vote
+
+
+@dataclass(frozen=True, slots=True)
+class CatalogRequest:
+    """A node's request.
+
+    catalog     the catalog's ID
+    node        the node's ID in the cluster
+    known       ends at the node's epoch, and has the changes that the sentinel is known to lack
+    ballot      asks for a promise (phase 1 of Paxos)
+    proposal    asks the sentinel to accept it as the next batch (phase 2)
+    """
+
+    catalog: str
+    node: str
+    known: Batch
+    ballot: Ballot | None = None
+    proposal: Batch | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class CatalogResponse:
+    """A sentinel's response.
+
+    voter       its ID, which it loses together with its votes
+    vote        its ``record`` ends at the sentinel's epoch, and has the changes that the node lacks
+    down        the IDs of the nodes that the sentinel considers down
+    """
+
+    catalog: str
+    voter: str
+    vote: Vote[Batch]
+    down: tuple[str, ...] = ()

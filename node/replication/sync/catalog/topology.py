@@ -1,0 +1,206 @@
+"""The entries of the catalog that describe the cluster's nodes and shards.
+
+=================== ==========================================================================
+key                 value
+=================== ==========================================================================
+``node/<ID>``       a :class:`NodeEntry`
+``shard/<ID>``      a :class:`ShardEntry`
+``failed/<ID>``     empty; a majority of the sentinels has found the node to be down
+``removed/<ID>``    empty; an operator has removed the node, which must not add itself again
+=================== ==========================================================================
+
+The invariant: **no slot is in two shards.** :meth:`TopologyDraft.assign` upholds it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from sentrio.node.protocol.ports import MAX_PORT
+from sentrio.node.protocol.slots import format_slots, parse_slots
+from sentrio.node.replication.sync.catalog.contents import Changes
+
+NODE: Final = "node"
+SHARD: Final = "shard"
+FAILED: Final = "failed"
+REMOVED: Final = "removed"
+MAX_REMOVED_NODES: Final = 200  # beyond that, the oldest are dropped
+
+_ID: Final = "[0-9A-Za-z]{40}"
+_HOST: Final = r"[\w.:%-]*"
+_KEY: Final = re.compile(rf"(\w+)/({_ID})", re.ASCII)
+_NODE: Final = re.compile(rf"({_HOST}) (\d+) (\d+) (\d+) ({_HOST}) ({_ID}) ({_ID}|)", re.ASCII)
+_SHARD: Final = re.compile(rf"({_ID}) (\d{{1,18}}) (\d{{1,18}}) (\d{{1,18}}) (\S*)", re.ASCII)
+
+
+class NodeEntry(NamedTuple):
+    """A member of the cluster.
+
+    ``ip`` is "" until another node has connected to the node. ``master`` is the ID of a replica's
+    master at the time of writing (see :meth:`CatalogTopology.find_master`), and "" for a master.
+    """
+
+    ip: str
+    port: int
+    bus_port: int
+    tls_port: int
+    hostname: str
+    shard: str
+    master: str
+
+
+class ShardEntry(NamedTuple):
+    """A shard with a record.
+
+    master          the ID of the node that was promoted in ``master_epoch`` of the shard's record
+    fence           the shard's grants of slots from before this epoch of the catalog are void
+    config_epoch    unique among the shards, for clients and for nodes that know only gossip
+    slots           bit n stands for slot n
+    """
+
+    master: str
+    master_epoch: int
+    fence: int
+    config_epoch: int
+    slots: int
+
+
+class CatalogTopology:
+    """The parsed entries, by ID. ``slots`` are those of all shards."""
+
+    def __init__(self) -> None:
+        self.nodes: dict[str, NodeEntry] = {}
+        self.shards: dict[str, ShardEntry] = {}
+        self.failed: dict[str, None] = {}
+        self.removed: dict[str, None] = {}
+        self.slots = 0
+
+    def apply(self, changes: Mapping[str, str | None]) -> list[tuple[str, str]]:
+        """Apply changes of the catalog, and return the kind and the ID of each changed entry.
+
+        Entries of other kinds are skipped, and malformed ones count as deleted.
+        """
+        changed = []
+        for key, value in changes.items():
+            if found := _KEY.fullmatch(key):
+                self._set(found[1], found[2], value)
+                changed.append((found[1], found[2]))
+        if changed:
+            self.slots = 0
+            for shard in self.shards.values():
+                self.slots |= shard.slots
+        return changed
+
+    def _set(self, kind: str, name: str, value: str | None) -> None:
+        if kind == NODE:
+            self.nodes.pop(name, None)
+            if node := _parse_node(value or ""):
+                self.nodes[name] = node
+        elif kind == SHARD:
+            self.shards.pop(name, None)
+            if shard := _parse_shard(value or ""):
+                self.shards[name] = shard
+        elif kind in (FAILED, REMOVED):
+            marks = self.failed if kind == FAILED else self.removed
+            marks.pop(name, None)
+            if value is not None:
+                marks[name] = None
+
+    def find_master(self, name: str, node: NodeEntry) -> str:
+        """Return the ID of the master that a node follows, or "" if it follows none.
+
+        A failover changes the shard's entry alone, so that entry has priority.
+        """
+        shard = self.shards.get(node.shard)
+        if shard is None or not node.master:
+            return node.master
+        return node.master if shard.master == name else shard.master
+
+
+class TopologyDraft:
+    """Changes to a topology. ``nodes`` and ``shards`` show the entries with those changes."""
+
+    def __init__(self, topology: CatalogTopology) -> None:
+        self.nodes = dict(topology.nodes)
+        self.shards = dict(topology.shards)
+        self.failed = dict(topology.failed)
+        self.removed = dict(topology.removed)
+        self._base = topology
+
+    def add_node(self, name: str, node: NodeEntry) -> None:
+        """Add or update a node, even one that was removed."""
+        self.nodes[name] = node
+        self.removed.pop(name, None)
+
+    def drop_node(self, name: str) -> None:
+        """Delete a node's entries. The node may add itself again."""
+        self.nodes.pop(name, None)
+        self.failed.pop(name, None)
+
+    def remove_node(self, name: str) -> None:
+        """Delete a node's entries, and keep the node from adding itself again."""
+        self.drop_node(name)
+        self.removed[name] = None
+        if len(self.removed) > MAX_REMOVED_NODES:
+            del self.removed[next(iter(self.removed))]
+
+    def assign(self, slots: int, shard: str) -> None:
+        """Take slots from their owners, and give them to a shard. "": leave them unassigned."""
+        for name, entry in self.shards.items():
+            if name != shard and entry.slots & slots:
+                self.shards[name] = entry._replace(slots=entry.slots & ~slots)
+        if shard:
+            entry = self.shards[shard]
+            self.shards[shard] = entry._replace(slots=entry.slots | slots)
+
+    def list_changes(self) -> Changes:
+        """Return the changes of the catalog's entries. Shards without nodes are deleted."""
+        base = self._base
+        inhabited = {node.shard for node in self.nodes.values()}
+        shards = {name: entry for name, entry in self.shards.items() if name in inhabited}
+        assigned = 0
+        for entry in shards.values():
+            assert not assigned & entry.slots, "a slot is in two shards"
+            assigned |= entry.slots
+        changes: Changes = {}
+        for name in _find_differences(base.nodes, self.nodes):
+            node = self.nodes.get(name)
+            changes[f"{NODE}/{name}"] = node and " ".join(map(str, node))
+        for name in _find_differences(base.shards, shards):
+            shard = shards.get(name)
+            changes[f"{SHARD}/{name}"] = shard and _format_shard(shard)
+        for name in _find_differences(base.failed, self.failed):
+            changes[f"{FAILED}/{name}"] = "" if name in self.failed else None
+        for name in _find_differences(base.removed, self.removed):
+            changes[f"{REMOVED}/{name}"] = "" if name in self.removed else None
+        return changes
+
+
+def _find_differences(old: Mapping[str, object], new: Mapping[str, object]) -> list[str]:
+    deleted = [name for name in old if name not in new]
+    return deleted + [name for name, entry in new.items() if name not in old or old[name] != entry]
+
+
+def _parse_node(text: str) -> NodeEntry | None:
+    found = _NODE.fullmatch(text)
+    if found is None or any(len(port) > 5 or int(port) > MAX_PORT for port in found.group(2, 3, 4)):
+        return None
+    ip, port, bus_port, tls_port, *rest = found.groups()
+    return NodeEntry(ip, int(port), int(bus_port), int(tls_port), *rest)
+
+
+def _format_shard(shard: ShardEntry) -> str:
+    return " ".join([*map(str, shard[:-1]), format_slots(shard.slots)])
+
+
+def _parse_shard(text: str) -> ShardEntry | None:
+    found = _SHARD.fullmatch(text)
+    if found is None:
+        return None
+    try:
+        slots = parse_slots(found[5])
+    except ValueError:
+        return None
+    return ShardEntry(found[1], int(found[2]), int(found[3]), int(found[4]), slots)
