@@ -493,7 +493,8 @@ class ShardSlots:
         view = self._machine.catalog.view
         if not view.takes_part(claimant) and not self.is_sibling(claimant):
             return 0
-        return slots & (view.topology.slots | self.find_protected_slots())
+        listed = 0 if view.is_outdated else view.topology.slots
+        return slots & (listed | self.find_protected_slots())
 
     # Roles.
 

@@ -256,7 +256,13 @@ class CatalogClient:
             elif not node.failed and (node.suspect or node.link is None or not node.link.open):
                 nodes = 0 if node.shard == myself.shard else len(topology.nodes)
                 interval = min(interval, max(ALERT_POLL_MS, nodes * CLUSTER_POLL_MS))
-        self.view.is_in_force = is_in_force
+        is_outdated = not is_answered and any(
+            publication.catalog == self.follower.id and publication.epoch > self.epoch
+            for publication, _, _ in self.view.announcements.values()
+        )
+        if self.view.is_outdated and not is_outdated:
+            self.view.invalidate()
+        self.view.is_in_force, self.view.is_outdated = is_in_force, is_outdated
         self._poll_interval = interval
 
     def review(self) -> None:

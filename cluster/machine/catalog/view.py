@@ -42,12 +42,15 @@ class CatalogView:
     announcements   by node ID
     is_in_force     the catalog lists this node, its sentinels answer, and no node depends on
                     gossip. The client sets it in each tick.
+    is_outdated     other nodes know a later epoch, and the sentinels do not answer. Gossip then
+                    tells clients where other shards' slots are.
     """
 
     def __init__(self, machine: Machine) -> None:
         self.topology = CatalogTopology()
         self.announcements: dict[str, Announcement] = {}
         self.is_in_force = False
+        self.is_outdated = False
         self._machine = machine
         self._state = machine.state
         # By shard, the latest promotion that the bus has announced: its epoch, and the node's ID.
@@ -62,7 +65,7 @@ class CatalogView:
 
     def lists_shard(self, node: ClusterNode) -> bool:
         """Return whether the catalog lists a node, and decides on the slots of its shard."""
-        return node.name in self.topology.nodes and node.shard in self.topology.shards
+        return not self.is_outdated and self.lists(node) and node.shard in self.topology.shards
 
     def takes_part(self, node: ClusterNode) -> bool:
         """Return whether a node has, or may have, synchronous replication."""
@@ -104,7 +107,7 @@ class CatalogView:
     def clear(self) -> None:
         """Forget the catalog. The state stays as it is, and gossip takes over."""
         self.topology = CatalogTopology()
-        self.is_in_force = False
+        self.is_in_force = self.is_outdated = False
         self._promotions.clear()
 
     def forget(self, node: ClusterNode) -> None:
@@ -217,6 +220,8 @@ class CatalogView:
                 self._adopt_health(node)
                 if node.is_replica and node.master is None:
                     self._adopt_role(node, entry)
+        if self.is_outdated:
+            return
         # A promoted master's own slots are the business of its shard's log.
         kept = self._machine.shard.find_protected_slots()
         for name, shard in topology.shards.items():
