@@ -15,17 +15,16 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import partial
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.config.rewriting import Line, describe, merge
+from sentrio.node.config.rewriting import Line, describe_directives, describe_statements, merge
 from sentrio.node.config.syntax import decode, encode, parse_lenient_integer
 from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.words import quote_if_needed
 from sentrio.node.replication.sync.catalog.acceptor import CatalogAcceptor
-from sentrio.node.replication.sync.catalog.contents import Batch
 from sentrio.node.replication.sync.machine import codec
 from sentrio.node.replication.sync.machine.messages import Vote
 from sentrio.node.replication.sync.machine.record import Record
@@ -58,6 +57,9 @@ CANNOT_RESOLVE: Final = "Can't resolve instance hostname."
 BAD_PORT: Final = "Invalid port number."
 BAD_NOTIFICATION_SCRIPT: Final = "Notification script seems non existing or non executable"
 BAD_RECONFIG_SCRIPT: Final = "Client reconfiguration script seems non existing or non executable"
+
+# Each vote rewrites the file, in which few lines change. This is enough for 500 shards.
+MAX_CACHED_LINES: Final = 4096
 
 # The phases in which statements are applied.
 GLOBAL: Final = 0
@@ -267,7 +269,7 @@ class ConfigReader:
         self.state.acceptor.votes[words[0]] = codec.decode(Vote[Record], words[1])
 
     def _add_catalog(self, words: Sequence[str]) -> None:
-        self.state.catalogs[words[0]] = CatalogAcceptor(codec.decode(Vote[Batch], words[1]))
+        self.state.catalogs[words[0]] = CatalogAcceptor(words[1])
 
     # Masters and their options.
 
@@ -453,9 +455,10 @@ def format_state(state: SentinelState) -> Iterator[Line]:
     if state.acceptor.voter:
         yield _line(True, "sync-voter", state.acceptor.voter)
     for shard, vote in state.acceptor.votes.items():
-        yield _line(True, "sync-vote", shard, decode(codec.encode(vote)))
+        yield _format_vote(shard, vote)
     for name, acceptor in state.catalogs.items():
-        yield _line(True, "sync-catalog", name, decode(codec.encode(acceptor.dump())))
+        # The line is too long, and changes too often, to be cached with the others.
+        yield _line.__wrapped__(True, "sync-catalog", name, acceptor.dump())
     if state.announce_ip:
         yield _line(True, "announce-ip", state.announce_ip)
     yield _line(state.announce_port != 0, "announce-port", str(state.announce_port))
@@ -547,6 +550,12 @@ def _format_address(state: SentinelState, address: InstanceAddress) -> tuple[str
     return host, str(address.port)
 
 
+@lru_cache(maxsize=MAX_CACHED_LINES)
+def _format_vote(shard: str, vote: Vote[Record]) -> Line:
+    return _line(True, "sync-vote", shard, decode(codec.encode(vote)))
+
+
+@lru_cache(maxsize=MAX_CACHED_LINES)
 def _line(force: bool, name: str, *words: str) -> Line:
     subject = _subject(name, words[0]) if name in PER_MASTER else _subject(name)
     quoted = [quote_if_needed(encode(word)) for word in ("sentinel", name, *words)]
@@ -571,13 +580,19 @@ class ConfigFile:
         self._lock = threading.Lock()
         self._saved = 0
         self._written = b""
+        self._lines: Sequence[Line] = ()  # of the last save
+        self._values: Mapping[str, object] = {}  # of the directives, for `_directives`
+        self._directives: list[Line] = []
         self._warn = once_per_text(config.warn)
 
     def draft(self, state: SentinelState) -> list[Line]:
         """Return the current lines, for :meth:`save`."""
         # A sentinel has no save points, and their lines are removed, as in Redis.
-        directives = [line for line in describe(self._config) if line[0] != "save"]
-        return [*directives, *format_state(state)]
+        config = self._config
+        if self._values != config.snapshot:
+            self._values = dict(config.snapshot)
+            self._directives = [line for line in describe_directives(config) if line[0] != "save"]
+        return [*self._directives, *describe_statements(config), *format_state(state)]
 
     def save(self, lines: Sequence[Line], number: int) -> None:
         """Write these lines into the file, and flush it to disk. Raises OSError.
@@ -592,7 +607,8 @@ class ConfigFile:
                 content = read_file(self.path, self._files)
             except FileNotFoundError:
                 content = b""
-            text = merge(self._config, content, lines, statement_subject)
+            text = merge(self._config, content, lines, statement_subject, self._lines)
+            self._lines = lines
             if text != self._written or text != content:
                 replace_file(self.path, text, 0o644, self._files, self._warn)
                 self._written = text

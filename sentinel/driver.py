@@ -86,6 +86,8 @@ class SentinelDriver(Component, Driver):
         self._saved = 0
         self._save_wanted = trio.Event()
         self._retry_at = 0  # no save before replies until then, after one has failed
+        self._has_failed = False  # the last save
+        self._voters: list[Session] = []  # whose replies in this batch depend on a save
         self.resolver = HostResolver()
         timings = Timings()
         self.scripts = ScriptQueue(timings, self._emit_script_event)
@@ -160,10 +162,13 @@ class SentinelDriver(Component, Driver):
     def _note_saved(self, number: int) -> None:
         if number > self._saved:
             self._saved = number
+            self._has_failed = False
+            self._retry_at = 0
             self._log.notice("Sentinel new configuration saved on disk")
         self.connections.barrier.open(number)
 
     def _log_save_error(self, error: OSError) -> None:
+        self._has_failed = True
         self._retry_at = self.now() + int(RETRY_SECONDS * 1000)
         self._log.warning(
             "WARNING: Sentinel was not able to save the new configuration on disk!!!: "
@@ -174,15 +179,28 @@ class SentinelDriver(Component, Driver):
     def _save_before_replies(self) -> None:
         """Save the state before replies are sent. This is a barrier of the hub.
 
-        If the disk fails, the replies are sent all the same. Those that depend on the save, such as
-        votes, have already become errors by then.
+        If the disk fails, the replies are sent all the same, except those that depend on the save.
         """
         self._hold_unsaved()
+        voters, self._voters = self._voters, []
         if self._saved != self._changes and self.now() >= self._retry_at:
-            try:
+            with contextlib.suppress(OSError):
                 self.save_now()
-            except OSError:
-                return
+        for session in voters if self._saved != self._changes else ():
+            session.out.clear()
+            if session.close is not None:
+                session.close()
+
+    def save_before_reply(self, session: Session) -> None:
+        """Save the state once for all votes of a batch. Raises OSError if the disk has failed.
+
+        If it fails only then, the client is disconnected without its reply.
+        """
+        self.settle()
+        if self._has_failed:
+            self.save_now()
+        elif self._saved != self._changes:
+            self._voters.append(session)
 
     def _save_at_shutdown(self, request: ShutdownRequest) -> None:
         try:

@@ -21,7 +21,7 @@ from sentrio.node.replication.sync.machine.codec import decode, encode
 from sentrio.node.replication.sync.machine.messages import VoteRequest
 from sentrio.node.replication.sync.machine.record import Record
 from sentrio.node.replication.sync.machine.state import generate_id
-from sentrio.sentinel.commands import ADMIN, save
+from sentrio.sentinel.commands import ADMIN, NOT_SAVED, save
 
 if TYPE_CHECKING:
     from sentrio.sentinel.driver import SentinelDriver
@@ -71,7 +71,7 @@ class VoteCommands(Component):
         master = driver.state.masters.get(request.shard)
         response = acceptor.handle(request, driver.now(), None if master is None else master.run_id)
         driver.machine.process_vote(request.shard, driver.now(), is_new_client=is_new_client)
-        self._save()
+        self._save_vote(ctx)
         return encode(response)
 
     def _become_voter(self) -> None:
@@ -106,7 +106,7 @@ class VoteCommands(Component):
             driver.machine.save()
         has_changed = acceptor.catalog.epoch != epoch
         down = driver.machine.process_catalog_request(request, has_changed, driver.now())
-        self._save()
+        self._save_vote(ctx)
         return encode(CatalogResponse(request.catalog, self._acceptor.voter, vote, down))
 
     @GROUP.command(
@@ -151,20 +151,23 @@ class VoteCommands(Component):
             if any(each.catalog == name and each.is_cataloged for each in state.clusters.values()):
                 raise ReplyError(b"ERR A monitored cluster uses that catalog. Remove it first.")
             del state.catalogs[name]
-            self._acceptor.unsaved = True
-            self._save()
+            self._driver.machine.save()
+            save(self._driver)
             return OK
         if name not in self._acceptor.votes:
             raise ReplyError(b"ERR No in-sync set with that name. See SENTINEL SYNC-SETS.")
         if self._acceptor.list_reports(name, self._driver.now()):
             raise ReplyError(b"ERR A node of that shard is running. Shut all of them down first.")
         del self._acceptor.votes[name]
-        self._acceptor.unsaved = True
-        self._save()
+        self._driver.machine.save()
+        save(self._driver)
         return OK
 
-    def _save(self) -> None:
+    def _save_vote(self, session: Session) -> None:
         if self._acceptor.unsaved:
             self._acceptor.unsaved = False
             self._driver.machine.save()
-        save(self._driver)
+        try:
+            self._driver.save_before_reply(session)
+        except OSError:
+            raise ReplyError(NOT_SAVED) from None

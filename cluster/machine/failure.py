@@ -108,7 +108,7 @@ class FailureDetector:
     def mark_failed_if_agreed(self, node: ClusterNode) -> None:
         """Mark a PFAIL node as FAIL if a majority of masters agrees, and send that to all nodes."""
         machine = self._machine
-        if not node.suspect or node.failed or machine.catalog.view.lists(node):
+        if not node.suspect or node.failed or machine.catalog.view.decides_health(node):
             return
         votes = self.count_reports(node) + self._state.myself.is_master
         if votes < self._state.size // 2 + 1:
@@ -126,7 +126,7 @@ class FailureDetector:
         node = self._state.find(name)
         if node is None or node is self._state.myself or node.failed:
             return
-        if self._machine.catalog.view.lists(node):
+        if self._machine.catalog.view.decides_health(node):
             return
         self._machine.log(
             "notice",
@@ -148,7 +148,7 @@ class FailureDetector:
         A master with slots keeps the mark for twice the node timeout after it failed.
         """
         machine = self._machine
-        if machine.catalog.view.lists(node):
+        if machine.catalog.view.decides_health(node):
             return
         if node.is_replica or not node.slot_count:
             what = "replica" if node.is_replica else "master without slots"

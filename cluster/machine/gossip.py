@@ -56,9 +56,13 @@ CONNECT_TIMEOUT_MS: Final = 2_000
 # With TLS, the driver applies that limit to TCP alone. Handshakes are expensive: if busy nodes kept
 # starting them over, none would ever complete.
 TLS_CONNECT_TIMEOUT_MS: Final = 10_000
-# The shortest time between two attempts to connect to a quiet node that seems to be down. A node
+# The shortest time between two attempts to connect to a remote peer that seems to be down. A node
 # that restarts connects to the others, which then connect back at once.
 MIN_REDIAL_INTERVAL_MS: Final = 1_000
+# How many silent remote peers are pinged per second while the catalog is not in force. If overload
+# has silenced the sentinels, pings to all nodes would make it worse.
+MAX_FALLBACK_PINGS: Final = 5
+MAX_DIALS: Final = 12  # of remote peers in one scan, since a burst of handshakes delays all of them
 PING_SAMPLE_SIZE: Final = 5  # random nodes, of which the one with the oldest pong is pinged
 MIN_GOSSIP_ENTRIES: Final = 3  # entries in a packet, if there are as many nodes
 # A gossiped pong time is ignored if it is further ahead of this node's clock than this.
@@ -75,19 +79,22 @@ class GossipProtocol:
         self._state = machine.state
         self._settings = machine.settings
         self._sampled_at = 0  # when a quiet node was last pinged at random
+        self._fallback_second = 0  # the second in which `_fallback_pings` were sent
+        self._fallback_pings = 0
 
     # Links.
 
     def list_watched(self) -> list[ClusterNode]:
         """Return the nodes whose health this node checks by regular pings."""
         view = self._machine.catalog.view
-        return [node for node in self._state.others() if not view.is_quiet(node)]
+        return [node for node in self._state.others() if not view.is_remote_peer(node)]
 
     def connect_all(self) -> None:
         """Connect to all nodes without a link. End attempts that take too long."""
         machine = self._machine
         limit = max(self._settings.node_timeout, MIN_HANDSHAKE_TIMEOUT_MS)
         connect_timeout = TLS_CONNECT_TIMEOUT_MS if self._state.tls else CONNECT_TIMEOUT_MS
+        peers = []
         for node in self._state.others():
             if node.in_handshake and machine.now - node.created > limit:
                 machine.remove(node)
@@ -95,12 +102,20 @@ class GossipProtocol:
             link = node.link
             if link is not None and not link.open and machine.now - link.created >= connect_timeout:
                 machine.drop_link(link)
-            if node.link is None and node.has_address and self._is_dial_due(node):
-                self._connect(node)
+            if node.link is None and node.has_address:
+                if not machine.catalog.view.is_remote_peer(node):
+                    self._connect(node)
+                elif self._is_dial_due(node):
+                    peers.append(node)
+        peers.sort(
+            key=lambda node: (node.dialed_at, node.name < self._state.myself.name, node.name)
+        )
+        for node in peers[:MAX_DIALS]:
+            self._connect(node)
 
     def _is_dial_due(self, node: ClusterNode) -> bool:
         machine = self._machine
-        if node.inbound is not None or not machine.catalog.view.is_quiet(node):
+        if node.inbound is not None:
             return True
         down_for = node.dialed_at - (node.ping_sent or node.dialed_at)
         interval = max(MIN_REDIAL_INTERVAL_MS, min(down_for, self._settings.node_timeout))
@@ -192,6 +207,8 @@ class GossipProtocol:
         now = machine.now
         half = self._settings.node_timeout // 2
         ahead = min(ahead, half // 2)
+        view = machine.catalog.view
+        fallbacks = []
         for node in self._state.others():
             link = node.link
             if link is None or not link.open or node.flags & (NOADDR | HANDSHAKE):
@@ -201,16 +218,27 @@ class GossipProtocol:
                 and node.ping_sent
                 and now - node.ping_sent > half
                 and now - node.data_received > half
+                and (now - node.ping_sent > 2 * half or not view.is_remote_peer(node))
             ):
                 machine.drop_link(link)
-            elif node.ping_sent == 0 and (
-                (now + ahead - node.pong_received > half and self._needs_ping(node))
-                or machine.manual_failover.is_paused_for(node)
-            ):
+            elif node.ping_sent:
+                continue
+            elif machine.manual_failover.is_paused_for(node):
                 self.ping(link, message.PING)
-
-    def _needs_ping(self, node: ClusterNode) -> bool:
-        return node.used_at > node.pong_received or not self._machine.catalog.view.is_quiet(node)
+            elif now + ahead - node.pong_received > half:
+                is_used = node.used_at > node.pong_received
+                if not is_used and view.is_quiet(node):
+                    continue
+                if is_used or not view.is_remote_peer(node):
+                    self.ping(link, message.PING)
+                else:
+                    fallbacks.append(node)
+        if self._fallback_second != now // 1000:
+            self._fallback_second, self._fallback_pings = now // 1000, 0
+        fallbacks.sort(key=lambda node: node.pong_received)
+        for node in fallbacks[: MAX_FALLBACK_PINGS - self._fallback_pings]:
+            self._fallback_pings += 1
+            self.ping(node.link, message.PING)
 
     def ping(self, link: ClusterLink | None, type: int) -> None:
         """Send a PING, PONG or MEET with this node's state and gossip."""
@@ -411,7 +439,7 @@ class GossipProtocol:
             self._machine.drop_link(sender.inbound)
         sender.inbound = link
         link.node = sender
-        if self._machine.catalog.view.is_quiet(sender):
+        if self._machine.catalog.view.is_remote_peer(sender):
             if sender.link is None and sender.has_address:
                 self._connect(sender)
             elif is_replaced and not sender.ping_sent:
@@ -499,6 +527,7 @@ class GossipProtocol:
     def _complete_handshake(self, node: ClusterNode, packet: Packet) -> None:
         """Learn the name and role of a node that has answered a handshake."""
         self._state.rename(node, packet.sender)
+        self._machine.catalog.planner.newcomer = node.name
         node.flags = node.flags & ~HANDSHAKE | packet.flags & (MASTER | REPLICA)
         if packet.flags & REPLICA:
             node.flags &= ~MASTER

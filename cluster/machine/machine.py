@@ -68,6 +68,8 @@ from sentrio.cluster.machine.state import (
 )
 
 TICKS_PER_SECOND: Final = 10
+SCAN_MS_PER_NODE: Final = 10  # between two scans of all nodes, with synchronous replication
+MAX_SCAN_INTERVAL_MS: Final = 900
 PING_TOLERANCE_MS: Final = 20  # a ping may be sent this much early, rather than a tick late
 
 
@@ -246,6 +248,7 @@ class Machine:
         self._must_recheck = True
         # Whether settle() has to send this node's role and slots to all nodes.
         self._must_broadcast_pong = False
+        self._scan_due = 0  # the earliest time for the next `_scan_nodes`
         self._ping_due = 0  # when the next node is pinged at random
         self.gossip = GossipProtocol(self)
         self.ownership = Ownership(self)
@@ -343,6 +346,29 @@ class Machine:
     def tick(self, now: int) -> None:
         """Do the periodic work, ten times a second (``clusterCron``)."""
         self.now = now
+        if now + PING_TOLERANCE_MS >= self._scan_due:
+            self._scan_nodes()
+        self.forwarder.advance()
+        self.manual_failover.check_timeout()
+        if self.myself.is_replica:
+            master = self.myself.master
+            if master is not None and master.has_address and not self.driver.is_following(master):
+                self.driver.follow(master)
+            self.manual_failover.advance()
+            self.election.advance()
+            self.shard.advance()
+        if not self.state.up:
+            self.recheck_state()
+        self.slot_moves.advance()
+
+    def _scan_nodes(self) -> None:
+        """Do the periodic work whose cost grows with the number of nodes."""
+        now = self.now
+        if self.catalog.is_enabled:
+            # The sentinels detect failures, so a large cluster can afford to be slower at it.
+            self._scan_due = now + min(
+                len(self.state.nodes) * SCAN_MS_PER_NODE, MAX_SCAN_INTERVAL_MS
+            )
         self.catalog.advance()
         self.gossip.connect_all()
         ahead = 0
@@ -356,19 +382,8 @@ class Machine:
             ahead = interval
         self.gossip.ping_silent_nodes(ahead)
         self.failures.mark_unresponsive()
-        self.forwarder.advance()
-        self.manual_failover.check_timeout()
         if self.myself.is_replica:
-            master = self.myself.master
-            if master is not None and master.has_address and not self.driver.is_following(master):
-                self.driver.follow(master)
-            self.manual_failover.advance()
-            self.election.advance()
             self.replica_migration.migrate_if_needed()
-            self.shard.advance()
-        if not self.state.up:
-            self.recheck_state()
-        self.slot_moves.advance()
 
     def idle_time(self, now: int) -> int:
         """Return how many milliseconds the next tick may be delayed if no event occurs.
@@ -377,20 +392,27 @@ class Machine:
         Otherwise the next tick is due with the next ping, or when a node has been silent for half
         the node timeout.
         """
-        if not self.state.up or self._must_recheck or self.manual_failover.in_progress:
+        if self._must_recheck or self.manual_failover.in_progress:
             return 0
         if self.slot_moves.any_in_progress or self.shard.is_busy:
+            return 0
+        due = max(self._find_next_scan(), self._scan_due)
+        return max(0, min(due, self.catalog.deadline) - now)
+
+    def _find_next_scan(self) -> int:
+        """Return when the other nodes need attention. 0: now."""
+        if not self.state.up and (len(self.state.nodes) > 1 or self.state.assigned):
             return 0
         if self.myself.is_replica and self.replica_migration.is_needed:
             return 0
         half = self.settings.node_timeout // 2
-        due = min(self._ping_due, self.catalog.deadline)
+        due = self._ping_due
         for node in self.gossip.list_watched():
             link = node.link
             if link is None or not link.open or node.flags & (PFAIL | FAIL | HANDSHAKE | NOADDR):
                 return 0
             due = min(due, (node.ping_sent or node.pong_received) + half)
-        return max(0, due - now)
+        return due
 
     def settle(self, now: int) -> None:
         """Decide what follows from the events so far. The caller calls it after each event."""

@@ -7,6 +7,8 @@
 - Replies to CLUSTER SETSLOT, ADDSLOTS and DELSLOTS mostly wait only until the change is journaled
   (:class:`.config_file.ClusterConfigFile`), and the disk follows a moment later. A reshard sends
   thousands of these commands.
+- While the sentinels' catalog decides on all nodes, the file is merely a cache. No packet waits for
+  it, and it is written at most once a second.
 """
 
 from __future__ import annotations
@@ -27,6 +29,7 @@ if TYPE_CHECKING:
 RETRY_SECONDS: Final = 1.0
 # How long changes are gathered before the file is written, if only packets wait for it.
 DEBOUNCE_SECONDS: Final = 0.05
+CACHE_DELAY_SECONDS: Final = 1.0
 
 
 class Saver:
@@ -51,6 +54,7 @@ class Saver:
         self._version = file.latest_version  # of the newest state that is saved or has to be
         self._wanted = trio.Event()  # set when the thread has to write the file
         self._may_debounce = False  # the state is journaled, so the thread may batch changes
+        self._is_cache = False  # the last change needs no place on disk
         self._must_save = False  # before the replies of the batch
         self._must_flush = False  # sync the file instead of only journaling
 
@@ -101,8 +105,8 @@ class Saver:
         self._bus.barrier.open(number)
 
     def save_on_shutdown(self) -> None:
-        """Write journaled state to the file, so that the next start needs no journal."""
-        if self._file.needs_flush:
+        """Write journaled or delayed state to the file, so that the next start needs no journal."""
+        if self._file.needs_flush or self._version > self._file.latest_version:
             try:
                 self.save_now()
             except OSError as error:
@@ -119,7 +123,9 @@ class Saver:
         if machine.unsaved:
             machine.unsaved = False
             self._version += 1
-            self._bus.barrier.close(self._version)
+            self._is_cache = machine.catalog.view.is_exclusive
+            if not self._is_cache:
+                self._bus.barrier.close(self._version)
             if not self._must_save:
                 self._wanted.set()
 
@@ -127,10 +133,12 @@ class Saver:
         """Write the file in a thread whenever that is needed."""
         while True:
             await self._wanted.wait()
-            self._wanted = trio.Event()
-            if self._may_debounce:
-                self._may_debounce = False
+            if self._is_cache:
+                await trio.sleep(CACHE_DELAY_SECONDS)
+            elif self._may_debounce:
                 await trio.sleep(DEBOUNCE_SECONDS)
+            self._may_debounce = False
+            self._wanted = trio.Event()
             number = self._version
             content = format_state(self._machine.state)
             self._urgent.add(self)  # Packets that other nodes may be waiting for are held.

@@ -12,7 +12,7 @@ The behaviour is that of `rewriteConfig` in Redis (config.c), except that the fi
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final, TypeAlias
 
 from sentrio.node.config.settings import STATEMENTS, Config
@@ -47,7 +47,11 @@ class _Draft:
         self.signed = False
 
     def read(
-        self, config: Config, content: bytes, subject_of: Callable[[Sequence[bytes]], str]
+        self,
+        config: Config,
+        content: bytes,
+        subject_of: Callable[[Sequence[bytes]], str],
+        known: Mapping[bytes, str],
     ) -> None:
         """Copy the old file and record the lines of each directive."""
         if not content:
@@ -56,6 +60,10 @@ class _Draft:
             line = raw.strip(b" \t\r\n")
             if not line or line.startswith(b"#"):
                 self.signed = self.signed or line == SIGNATURE
+                self.lines.append(line)
+                continue
+            if line in known:
+                self.positions.setdefault(known[line], []).append(len(self.lines))
                 self.lines.append(line)
                 continue
             words = split_words(line)
@@ -101,16 +109,27 @@ class _Draft:
 
 def describe(config: Config, everything: bool = False) -> list[Line]:
     """Return the lines for the present values; `everything` includes the defaults."""
-    lines = [
+    return [*describe_directives(config, everything), *describe_statements(config)]
+
+
+def describe_directives(config: Config, everything: bool = False) -> list[Line]:
+    """Return the part of :func:`describe` that depends on the directives' values alone."""
+    return [
         (directive.name, line, force or everything)
         for directive in config.directives()
         # In a cluster, nodes.conf names the master, and `replicaof` would prevent the start.
         if directive.name != "replicaof" or not config.boolean("cluster-enabled")
         for line, force in directive.lines(config.value(directive.name))
     ]
-    for name, describe_lines in config.statement_sources.items():
-        lines += [(name, line, force) for line, force in describe_lines()]
-    return lines
+
+
+def describe_statements(config: Config) -> list[Line]:
+    """Return the rest of :func:`describe`, such as the users."""
+    return [
+        (name, line, force)
+        for name, describe_lines in config.statement_sources.items()
+        for line, force in describe_lines()
+    ]
 
 
 def merge(
@@ -118,14 +137,15 @@ def merge(
     content: bytes,
     lines: Sequence[Line],
     subject_of: Callable[[Sequence[bytes]], str] = _keep,
+    earlier: Sequence[Line] = (),
 ) -> bytes:
     """Return the new content of the config file, given its present content and the new lines.
 
     `subject_of` returns the subject of a statement that is not a directive, given its words.
-    Statements without a subject are kept.
+    Statements without a subject are kept. Lines of the file that are among `earlier` need no parsing.
     """
     draft = _Draft()
-    draft.read(config, content, subject_of)
+    draft.read(config, content, subject_of, {line: subject for subject, line, _ in earlier})
     for subject, line, force in lines:
         draft.put(subject, line, force)
     return draft.finish()

@@ -26,7 +26,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from sentrio.sentinel.machine import election
-from sentrio.sentinel.machine.in_sync import is_async
+from sentrio.sentinel.machine.in_sync import is_synchronous
 from sentrio.sentinel.machine.polling import ViewPoller
 from sentrio.sentinel.machine.shards import MonitoredShard, ShardChanges
 from sentrio.sentinel.machine.state import (
@@ -215,7 +215,7 @@ class ClusterMonitor:
         """Return the topology of a cluster's catalog, unless gossip decides on any of its nodes."""
         state = self._machine.state
         acceptor = state.catalogs.get(cluster.catalog)
-        if acceptor is None or any(map(is_async, cluster.masters(state))):
+        if acceptor is None or not is_synchronous(cluster, state):
             return None
         catalog = acceptor.topology
         views = list(cluster.own_views().values())

@@ -7,7 +7,7 @@ also sends them to the other sentinels directly, by PUBLISH.
 
 The nodes of a cluster pass messages on to each other. So the hellos of all shards are published
 together at one node, at each node in turn. A sentinel that monitors one shard monitors them all.
-If the cluster has a catalog, hellos have nothing to say but that, so one hello stands for all
+With synchronous replication, hellos have nothing to say but that, so one hello stands for all
 shards. It goes directly to the other sentinels, and to a node only while one of them is missing.
 """
 
@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.resp import Error, Reply
 from sentrio.sentinel.machine import election
+from sentrio.sentinel.machine.in_sync import is_synchronous
 from sentrio.sentinel.machine.links import HELLO_CHANNEL
 from sentrio.sentinel.machine.state import (
     FAILOVER_IN_PROGRESS,
@@ -133,7 +134,7 @@ class Hellos:
     def publish_if_due(self, instance: Instance) -> None:
         """Publish a hello to an instance once per period, unless it is a node of a cluster."""
         cluster = _master_of(instance).cluster
-        if cluster is not None and (cluster.is_cataloged or not isinstance(instance, Peer)):
+        if cluster is not None and (_master_of(instance).sync or not isinstance(instance, Peer)):
             return
         since = self._machine.now - instance.last_hello_sent
         if since >= self._machine.timings.publish_period or not instance.last_hello_sent:
@@ -146,14 +147,15 @@ class Hellos:
         if 0 <= since < self._machine.timings.publish_period - self._machine.early_send_ms:
             return
         masters = cluster.masters(self._state)
-        if cluster.is_cataloged and masters:
+        if masters and is_synchronous(cluster, self._state):
             # Each shard has its turn, so that the sentinels compare their names for all of them.
             masters = [self._machine.random.choice(masters)]
             cluster.hellos_sent = now
             peers = [peer for peer in masters[0].peers.values() if not peer.has(S_DOWN)]
             for peer in peers:
                 self.publish(peer)
-            if len(peers) + 1 >= len(self._state.catalogs[cluster.catalog].catalog.voters):
+            acceptor = self._state.catalogs.get(cluster.catalog)
+            if acceptor and len(peers) + 1 >= len(acceptor.catalog.voters):
                 return
         nodes = [
             node
@@ -243,7 +245,8 @@ class Hellos:
             return
         peer.last_hello_received = machine.now
         if master.cluster is not None:
-            for other in master.cluster.masters(self._state) if master.cluster.is_cataloged else ():
+            is_for_all = is_synchronous(master.cluster, self._state)
+            for other in master.cluster.masters(self._state) if is_for_all else ():
                 if known := machine.discovery.meet(other, hello.run_id, hello.host, hello.port):
                     known.last_hello_received = machine.now
             machine.cluster_monitor.process_configuration(master, hello)

@@ -7,7 +7,13 @@ promoted only by a compare-and-set on the record.
 
 from __future__ import annotations
 
-from sentrio.sentinel.machine.state import S_DOWN, Master, ReplicaInstance
+from sentrio.sentinel.machine.state import (
+    S_DOWN,
+    Master,
+    MonitoredCluster,
+    ReplicaInstance,
+    SentinelState,
+)
 from sentrio.sentinel.machine.sync_status import SyncStatus
 
 
@@ -29,6 +35,11 @@ def _list_statuses(master: Master) -> list[SyncStatus]:
 def is_async(master: Master) -> bool:
     """Return whether a master is known to take no part in synchronous replication."""
     return bool(master.info_refreshed) and master.sync is None
+
+
+def is_synchronous(cluster: MonitoredCluster, state: SentinelState) -> bool:
+    """Return whether no master of a cluster is known to lack synchronous replication."""
+    return not any(is_async(each) for each in state.masters.values() if each.cluster is cluster)
 
 
 def has_in_sync_set(master: Master) -> bool:

@@ -249,7 +249,7 @@ class Links:
             timeout = max(MIN_CONNECT_TIMEOUT_MS, half_down)
             if now - link.messages_since > min(timeout, timings.min_link_reconnect_period):
                 self.drop_messages(link)
-        elif link.messages_open and not _is_cataloged(instance):
+        elif link.messages_open and not _is_without_hellos(instance):
             silence = timings.publish_period * 3
             if now - link.messages_since > timings.min_link_reconnect_period:
                 if now - link.last_message > silence:
@@ -258,7 +258,6 @@ class Links:
                     self._machine.wake_at(link.last_message + silence + 1)
 
 
-def _is_cataloged(instance: Instance) -> bool:
+def _is_without_hellos(instance: Instance) -> bool:
     """Return whether an instance is the master of a shard at which no hellos are expected."""
-    cluster = instance.cluster if isinstance(instance, Master) else None
-    return cluster is not None and cluster.is_cataloged
+    return isinstance(instance, Master) and bool(instance.cluster and instance.sync)

@@ -42,7 +42,7 @@ from sentrio.sentinel.machine.state import (
     Poll,
     ReplicaInstance,
 )
-from sentrio.sentinel.machine.topology import ReceivedView
+from sentrio.sentinel.machine.topology import MAX_GOSSIP_VIEWS, ReceivedView
 
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.clusters import ClusterMonitor
@@ -87,6 +87,8 @@ class ViewPoller:
         machine = self._machine
         now = machine.now
         self._forget_old_views(cluster)
+        if cluster.dirty and (cluster.is_cataloged or len(cluster.views) > MAX_GOSSIP_VIEWS):
+            self._monitor.follow(cluster)
         self._update_probes(cluster)
         reachable = [i for i in self._instances(cluster) if i.link.commands_open]
         if cluster.is_cataloged:
@@ -94,8 +96,11 @@ class ViewPoller:
             return
         period = self._period(cluster)
         early_send_ms = machine.early_send_ms
+        # Nodes with a catalog soon need no polling, and must not be slowed down until then.
+        factor = max(1, len(reachable) // MAX_GOSSIP_VIEWS * 2) if cluster.catalog else 1
         for instance in reachable:
-            self._ask_if_due(cluster, instance, period - early_send_ms)
+            wait = min(period * factor, SLOW_PERIOD_MS) if not instance.has(PROMOTED) else period
+            self._ask_if_due(cluster, instance, wait - early_send_ms)
         if (
             period == SLOW_PERIOD_MS
             and not 0 <= now - cluster.polled_one_at < PERIOD_MS - early_send_ms
@@ -110,8 +115,6 @@ class ViewPoller:
         for instance in reachable:
             if instance.flags & PROMOTED:
                 self._ask_if_due(cluster, instance, FAILOVER_PERIOD_MS)
-        if cluster.dirty:
-            self._monitor.follow(cluster)
         period = CATALOGED_PERIOD_MS - machine.early_send_ms
         if reachable and not 0 <= machine.now - cluster.polled_one_at < period:
             cluster.polled_one_at = machine.now
@@ -229,7 +232,7 @@ class ViewPoller:
             # Usually the view has not changed.
             self._put(cluster, known)
             if cluster.dirty:
-                self._monitor.follow(cluster)
+                self._follow(cluster, instance)
             else:
                 self._monitor.advance_takeovers(cluster)
             return
@@ -249,7 +252,15 @@ class ViewPoller:
         self._put(cluster, view)
         if view.own.shard_id:
             cluster.shard_ids[view.own.id] = view.own.shard_id
-        self._monitor.follow(cluster)
+        self._follow(cluster, instance)
+
+    def _follow(self, cluster: MonitoredCluster, instance: Instance) -> None:
+        """Merge the views. In a large cluster, the next tick does that for all replies at once."""
+        if len(cluster.views) <= MAX_GOSSIP_VIEWS or instance.has(PROMOTED):
+            self._monitor.follow(cluster)
+        else:
+            cluster.dirty = True
+            self._machine.wake_soon()
 
     def _log_error(self, cluster: MonitoredCluster, instance: Instance, reply: Reply) -> None:
         """Log a node's error reply, but only once while it stays the same."""
@@ -305,7 +316,7 @@ class ViewPoller:
         if instance.node_id:
             cluster.shard_ids[instance.node_id] = found
             if cluster.registry.unnamed:
-                self._monitor.follow(cluster)
+                self._follow(cluster, instance)
 
     def lost(self, link: InstanceLink) -> None:
         """Discard the views of a link's nodes, since its connection for commands was lost."""

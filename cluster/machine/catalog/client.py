@@ -4,8 +4,7 @@ A cluster is formed by Redis's commands, often before any sentinel runs. The rec
 slot 0 then founds a catalog under a random ID. The other nodes learn the ID from the bus, and enter
 themselves and their slots.
 
-Proposers that compete slow each other down. Nodes therefore take turns in the order of their IDs,
-and each proposal carries all that its node knows about the others.
+Proposers that compete slow each other down. Nodes therefore take turns, and each proposal carries all that its node knows about the others.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.cluster.machine.catalog.planner import CatalogPlanner
 from sentrio.cluster.machine.catalog.view import Announcement, CatalogView
 from sentrio.cluster.machine.message import Packet, Publication
-from sentrio.cluster.machine.state import FAIL, PFAIL, SYNC, ClusterNode, random_name, slot_bits
+from sentrio.cluster.machine.state import SYNC, ClusterNode, random_name, slot_bits
 from sentrio.node.replication.sync.catalog.follower import CatalogFollower
 
 if TYPE_CHECKING:
@@ -31,6 +30,9 @@ ALERT_POLL_MS: Final = 1_000
 FAST_POLL_MS: Final = 200
 # While another shard's node seems to be down, the cluster as a whole polls once in this time.
 CLUSTER_POLL_MS: Final = 250
+# Between two fetches of announced epochs, for each node, so that the sentinels' load stays the same.
+FETCH_MS_PER_NODE: Final = 10
+MAX_FETCH_INTERVAL_MS: Final = 700
 TURN_MS: Final = 300  # for each node ahead of this one to make its proposal
 ANSWER_TIMEOUT_MS: Final = 1_000  # after which a node without the sentinels' answer pings again
 MAX_QUORUM_AGE_MS: Final = 2_000  # of the answers on which an operator's command relies
@@ -50,9 +52,11 @@ class CatalogClient:
         self._abandoned: set[str] = set()  # the IDs of catalogs that their sentinels have lost
         self._published: tuple[object, ...] = ()  # what the other nodes have last been told
         self._broadcast: tuple[object, ...] = ()  # the same, with all that a broadcast carries
-        self._planned: tuple[object, ...] = ()  # the inputs of the last plan, if that was empty
+        self._planned: tuple[object, ...] = ()  # the inputs of the last plan
+        self._unlisted_epoch = 0  # the last config epoch that the catalog did not publish
         self._poll_interval = IDLE_POLL_MS
         self._urgent_until = 0
+        self._turn = sys.maxsize  # when the last plan is to be proposed
         self._waiting_since = 0  # for this node's turn to propose; 0: it wants no change
         self._founder_since = 0  # since when no master with a lower slot has taken part
         self._founder_nodes = 0  # how many nodes were known then
@@ -114,18 +118,15 @@ class CatalogClient:
         self.follower.sentinels = machine.shard.driver.list_sentinels()
 
     def _may_found(self) -> bool:
-        """Return whether this node is the one to found a catalog, and no other can have one."""
+        """Return whether this node is the one to found the cluster's catalog."""
         machine = self._machine
         view = self.view
         others = self._state.others()
         slots = slot_bits(machine.myself.slots)
         lower = (slots & -slots) - 1
-        has_heard_all = not machine.failures.is_in_minority and all(
-            node.flags & (FAIL | PFAIL)
-            or (node.name in view.announcements if node.flags & SYNC else node.data_received)
-            for node in others
-        )
-        if not machine.shard.is_serving or not slots or (others and not has_heard_all):
+        # Any other node with synchronous replication would know of an existing catalog.
+        has_asked = bool(view.announcements) or not any(map(view.takes_part, others))
+        if not machine.shard.is_serving or not slots or not has_asked:
             return False
         if not lower:
             return True
@@ -156,6 +157,8 @@ class CatalogClient:
             self.view.forget(sender)
         if self.epoch:
             self.planner.note_ping(sender)
+            if sender.name in self.planner.news:
+                self._planned = ()
 
     def _describe_myself(self) -> tuple[object, ...]:
         """Return what other nodes learn about this one from its pings alone."""
@@ -163,10 +166,12 @@ class CatalogClient:
         myself = machine.myself
         # Clients are not told of replicas with the offset 0.
         has_data = myself.is_master or machine.driver.replication_offset() != 0
-        epoch = 0 if self.view.lists_shard(myself) else myself.config_epoch
+        if myself.is_master and not self.view.lists_shard(myself):
+            self._unlisted_epoch = myself.config_epoch
         return (
-            *(self.is_enabled, machine.shard.driver.master_epoch(), has_data, epoch, myself.shard),
-            *(myself.address, myself.hostname, myself.human_name, myself.client_addresses.text),
+            *(self.is_enabled, machine.shard.driver.master_epoch(), has_data, myself.shard),
+            *(self._unlisted_epoch, machine.settings.announce_ip, myself.address[1:]),
+            *(myself.hostname, myself.human_name, myself.client_addresses.text),
         )
 
     def _announce_changes(self) -> None:
@@ -201,12 +206,13 @@ class CatalogClient:
             return
         self._waiting_since = 0
         self.adopt(follower.id)
+        news = list(self.planner.news.values())
         self.planner.note_entries(self.view.apply(changes))
-        if not epoch:
-            machine.recheck_state()
-            for node in self._state.others():
-                if node.name in self.view.announcements:
-                    self.planner.note_ping(node)
+        # A node's ping may have told more since this node's proposal, or before its first copy.
+        for node in self._state.others() if not epoch else news:
+            if node.name in self.view.announcements:
+                self.planner.note_ping(node)
+        machine.recheck_state()
         self._update_health()
 
     def advance(self) -> None:
@@ -246,13 +252,13 @@ class CatalogClient:
         topology = self.view.topology
         since = self.follower.unanswered_since
         is_answered = not since or machine.now - since < ANSWER_TIMEOUT_MS
-        is_in_force = is_answered and myself.name in topology.nodes
+        is_exclusive = myself.name in topology.nodes
         interval = IDLE_POLL_MS if is_answered and self.follower.catalog.epoch else ALERT_POLL_MS
         if myself.name in topology.failed:
             interval = FAST_POLL_MS if is_answered else ALERT_POLL_MS
         for node in self._state.others():
             if node.name not in topology.nodes:
-                is_in_force &= node.in_handshake or self.view.takes_part(node)
+                is_exclusive &= node.in_handshake or self.view.takes_part(node)
             elif not node.failed and (node.suspect or node.link is None or not node.link.open):
                 nodes = 0 if node.shard == myself.shard else len(topology.nodes)
                 interval = min(interval, max(ALERT_POLL_MS, nodes * CLUSTER_POLL_MS))
@@ -262,7 +268,8 @@ class CatalogClient:
         )
         if self.view.is_outdated and not is_outdated:
             self.view.invalidate()
-        self.view.is_in_force, self.view.is_outdated = is_in_force, is_outdated
+        self.view.is_exclusive, self.view.is_outdated = is_exclusive, is_outdated
+        self.view.is_in_force = is_exclusive and is_answered
         self._poll_interval = interval
 
     def review(self) -> None:
@@ -282,10 +289,14 @@ class CatalogClient:
             return
         follower.sentinels = sentinels
         is_urgent = machine.now < self._urgent_until or machine.shard.is_waiting
-        self.deadline = sys.maxsize
+        is_next = self._turn - self._waiting_since <= TURN_MS
+        nodes = 0 if is_urgent or is_next else len(self._state.nodes)
+        follower.fetch_interval = min(nodes * FETCH_MS_PER_NODE, MAX_FETCH_INTERVAL_MS)
         wanted = self._plan(follower, is_urgent or bool(self.planner.removals))
         follower.advance(wanted, FAST_POLL_MS if is_urgent else self._poll_interval, machine.now)
-        self.deadline = min(self.deadline, follower.deadline)
+        self.deadline = min(
+            self._turn if self._turn > machine.now else sys.maxsize, follower.deadline
+        )
         if follower.must_announce:
             follower.must_announce = False
             machine.schedule_pong_broadcast()
@@ -299,33 +310,26 @@ class CatalogClient:
         if not (is_founder or (catalog.epoch and self.is_binding)):
             return None
         myself = machine.myself
-        inputs = (myself.slots, myself.config_epoch, myself.master, self._published)
-        if inputs == self._planned and not (is_urgent or planner.news):
+        inputs = (myself.slots, myself.config_epoch, myself.master, myself.ip, self._published)
+        if inputs == self._planned and machine.now < self._turn and not is_urgent:
             return None
         draft = planner.plan_own(follower)
         voters = planner.find_voters(follower)
-        is_own = bool(draft.list_changes()) or voters != catalog.voters
-        if not is_own and not planner.news:
+        changes = draft.list_changes()
+        self._planned, self._turn = inputs, sys.maxsize
+        if not changes and not planner.news and voters == catalog.voters:
             self._waiting_since = 0
-            self._planned = inputs
             return None
-        self._planned = ()
         self._waiting_since = self._waiting_since or machine.now
-        turn = self._waiting_since + (0 if is_urgent else self._count_ahead(is_own) * TURN_MS)
-        if machine.now < turn:
-            self.deadline = turn
+        is_first = is_urgent or is_founder or voters != catalog.voters
+        self._turn = self._waiting_since + (
+            0 if is_first else planner.count_ahead(changes) * TURN_MS
+        )
+        if machine.now < self._turn:
             return None
-        planner.add_news(draft)
+        planner.add_news(draft, catalog.epoch + 1)
         changes = draft.list_changes()
         if not changes and voters == catalog.voters:
             planner.news.clear()
             return None
         return catalog.draft(changes, voters)
-
-    def _count_ahead(self, is_own: bool) -> int:
-        """Return how many nodes propose before this one. Those with own changes come first."""
-        name = self._state.myself.name
-        waiting = self.planner.list_waiting()
-        if is_own:
-            return sum(other < name for other in waiting)
-        return len(waiting) + sum(other < name for other in self.view.topology.nodes)

@@ -8,7 +8,7 @@ the next epoch, if it is still needed.
 the catalog gets                from
 =============================== ===============================================================
 a node's address                the node itself
-a new node, or its role         the node itself, or any node that it has told on the bus
+a new node or shard, a role     the node itself, or any node that it has told on the bus
 a shard's master and slots      the master that the shard's record has promoted
 that a node has failed          any node that has that from a majority of the sentinels
 that it has recovered           the node itself, once no majority considers it down
@@ -18,27 +18,39 @@ the voters                      the master of the first shard, which copies them
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine.slot_moves import is_grant_valid
 from sentrio.cluster.machine.state import SYNC, ClusterNode, slot_bits
-from sentrio.node.replication.sync.catalog.topology import NodeEntry, ShardEntry, TopologyDraft
+from sentrio.node.protocol.slots import SLOTS
+from sentrio.node.replication.sync.catalog.topology import (
+    NODE,
+    NodeEntry,
+    ShardEntry,
+    TopologyDraft,
+)
 
 if TYPE_CHECKING:
     from sentrio.cluster.machine.catalog.view import CatalogView
     from sentrio.cluster.machine.machine import Machine
+    from sentrio.node.replication.sync.catalog.contents import Changes
     from sentrio.node.replication.sync.catalog.follower import CatalogFollower
+
+NEWCOMER_TURNS: Final = 20
+"""For how many turns an unlisted node leaves its entry to the node that it has met."""
 
 
 class CatalogPlanner:
     """The changes that one node wants.
 
     news        the nodes whose last ping contradicts their entry, by ID
+    newcomer    the ID of the node with which this one has last completed a handshake
     removals    the nodes that an operator has told this one to forget, by ID
     """
 
     def __init__(self, machine: Machine, view: CatalogView) -> None:
         self.news: dict[str, ClusterNode] = {}
+        self.newcomer = ""
         self.removals: dict[str, None] = {}
         self._machine = machine
         self._state = machine.state
@@ -46,7 +58,8 @@ class CatalogPlanner:
 
     def note_ping(self, node: ClusterNode) -> None:
         """Compare a node's ping with its entry."""
-        if self._describe_other(node) == self._view.topology.nodes.get(node.name):
+        is_known = self._describe_other(node) == self._view.topology.nodes.get(node.name)
+        if is_known and not self._leads_new_shard(node):
             self.news.pop(node.name, None)
         else:
             self.news[node.name] = node
@@ -58,19 +71,37 @@ class CatalogPlanner:
             if name not in self._view.topology.nodes:
                 self.removals.pop(name, None)
 
-    def list_waiting(self) -> list[str]:
-        """Return the IDs of the reachable nodes that are known to want a change, in order."""
+    def count_ahead(self, changes: Changes) -> int:
+        """Return how many nodes should have their turn before this one proposes these changes."""
+        topology = self._view.topology
+        myself = self._state.myself
+        known = topology.nodes.get(myself.name)
+        is_new_shard = self._machine.shard.is_serving and myself.shard not in topology.shards
+        if known is None:
+            return NEWCOMER_TURNS
+        if not is_new_shard and (
+            changes.keys() - {f"{NODE}/{myself.name}"} or self._describe_myself()[:-2] != known[:-2]
+        ):
+            return sum(name < myself.name for name in self._list_promoted())
+        # Any node can enter the rest. The masters try in the order of their slots.
+        if self.newcomer in self.news and self.newcomer not in topology.nodes:
+            return 0
+        shards = sorted(topology.shards.values(), key=lambda each: _find_first(each.slots))
+        masters = [each.master for each in shards if each.master not in topology.failed]
+        if myself.name in masters:
+            return masters.index(myself.name)
+        return len(masters) + sum(name < myself.name for name in topology.nodes)
+
+    def _list_promoted(self) -> list[str]:
+        """Return the IDs of the masters that have announced a promotion that the catalog lacks."""
         shards = self._view.topology.shards
-        waiting = []
-        for name, (publication, shard, _) in self._view.announcements.items():
-            node = self._state.nodes[name]
-            is_promoted = publication.master_epoch > (
-                shards[shard].master_epoch if shard in shards else 0
-            )
-            is_reachable = node.link is not None and node.link.open and not node.suspect
-            if is_reachable and node.flags & SYNC and (is_promoted or name in self.news):
-                waiting.append(name)
-        return sorted(waiting)
+        return [
+            name
+            for name, (publication, shard, _) in self._view.announcements.items()
+            if shard in shards
+            and publication.master_epoch > shards[shard].master_epoch
+            and self._state.nodes[name].link is not None
+        ]
 
     def find_voters(self, follower: CatalogFollower) -> tuple[str, ...]:
         """Return the sentinels that should decide on the epoch after the next.
@@ -105,7 +136,7 @@ class CatalogPlanner:
             draft.remove_node(name)
         return draft
 
-    def add_news(self, draft: TopologyDraft) -> None:
+    def add_news(self, draft: TopologyDraft, epoch: int) -> None:
         """Add what other nodes have said about themselves, which saves them a proposal each."""
         for name, node in self.news.items():
             if name in self.removals or name not in self._state.nodes:
@@ -113,9 +144,28 @@ class CatalogPlanner:
             entry = self._describe_other(node)
             if entry is not None:
                 draft.add_node(name, entry)
+                if self._leads_new_shard(node) and node.shard not in draft.shards:
+                    self._add_shard(draft, node, epoch)
                 continue
             draft.drop_node(name)
             draft.shards = {key: each for key, each in draft.shards.items() if each.master != name}
+
+    def _leads_new_shard(self, node: ClusterNode) -> bool:
+        """Return whether another node is the recorded master of a shard that is not listed."""
+        announcement = self._view.announcements.get(node.name)
+        if announcement is None or not node.is_master or node.shard in self._view.topology.shards:
+            return False
+        publication = announcement.publication
+        return publication.master_epoch != 0 and publication.catalog in ("", self._state.catalog)
+
+    def _add_shard(self, draft: TopologyDraft, master: ClusterNode, epoch: int) -> None:
+        """Enter another shard, with the slots that Redis's rules have given to its master."""
+        slots = slot_bits(master.slots) & slot_bits(master.claims or b"")
+        for entry in draft.shards.values():
+            slots &= ~entry.slots
+        master_epoch = self._view.announcements[master.name].publication.master_epoch
+        draft.shards[master.shard] = ShardEntry(master.name, master_epoch, epoch, 0, slots)
+        self._plan_config_epoch(draft, master.shard, master.config_epoch, has_gained=False)
 
     # Nodes.
 
@@ -168,7 +218,7 @@ class CatalogPlanner:
         if old is None or (shard.is_registered and not is_promoted):
             self._plan_slots(draft, name)
         has_gained = old is not None and draft.shards[name].slots & ~old.slots != 0
-        self._plan_config_epoch(draft, name, has_gained)
+        self._plan_config_epoch(draft, name, myself.config_epoch, has_gained=has_gained)
 
     def _plan_slots(self, draft: TopologyDraft, name: str) -> None:
         machine = self._machine
@@ -201,13 +251,20 @@ class CatalogPlanner:
                     slots |= slot_bits(node.claims or b"")
         return slots
 
-    def _plan_config_epoch(self, draft: TopologyDraft, name: str, has_gained: bool) -> None:
+    def _plan_config_epoch(
+        self, draft: TopologyDraft, name: str, announced: int, *, has_gained: bool
+    ) -> None:
         """Give the shard a config epoch of its own, and the greatest one if it gains slots."""
         entry = draft.shards[name]
-        epoch = max(entry.config_epoch, self._state.myself.config_epoch)
+        epoch = max(entry.config_epoch, announced)
         if epoch == entry.config_epoch and epoch and not has_gained:
             return
         used = {each.config_epoch for key, each in draft.shards.items() if key != name}
         if has_gained or not epoch or epoch in used:
             epoch = max(epoch, self._state.max_epoch, *used) + 1
         draft.shards[name] = entry._replace(config_epoch=epoch)
+
+
+def _find_first(slots: int) -> int:
+    """Return the lowest of some slots, or a greater number than any slot's."""
+    return (slots & -slots).bit_length() - 1 if slots else SLOTS

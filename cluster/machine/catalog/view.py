@@ -40,8 +40,8 @@ class CatalogView:
     """The catalog's topology, and its consequences for the cluster's state.
 
     announcements   by node ID
-    is_in_force     the catalog lists this node, its sentinels answer, and no node depends on
-                    gossip. The client sets it in each tick.
+    is_exclusive    the catalog lists this node, and no other node depends on gossip
+    is_in_force     that, and the sentinels answer
     is_outdated     other nodes know a later epoch, and the sentinels do not answer. Gossip then
                     tells clients where other shards' slots are.
     """
@@ -49,6 +49,7 @@ class CatalogView:
     def __init__(self, machine: Machine) -> None:
         self.topology = CatalogTopology()
         self.announcements: dict[str, Announcement] = {}
+        self.is_exclusive = False
         self.is_in_force = False
         self.is_outdated = False
         self._machine = machine
@@ -73,6 +74,15 @@ class CatalogView:
             return True
         # Such nodes always have the flag, which `nodes.conf` and gossip keep.
         return not node.data_received and node.flags & NOFAILOVER != 0
+
+    def decides_health(self, node: ClusterNode) -> bool:
+        """Return whether only the sentinels may declare that a node has failed."""
+        return self._machine.catalog.is_binding and self.takes_part(node)
+
+    def is_remote_peer(self, node: ClusterNode) -> bool:
+        """Return whether both this node and one of another shard rely on the sentinels."""
+        is_remote = node.shard != self._state.myself.shard
+        return is_remote and self._machine.catalog.is_enabled and self.takes_part(node)
 
     def is_quiet(self, node: ClusterNode) -> bool:
         """Return whether this node needs no regular pings from and to another one."""
@@ -107,7 +117,7 @@ class CatalogView:
     def clear(self) -> None:
         """Forget the catalog. The state stays as it is, and gossip takes over."""
         self.topology = CatalogTopology()
-        self.is_in_force = self.is_outdated = False
+        self.is_exclusive = self.is_in_force = self.is_outdated = False
         self._promotions.clear()
 
     def forget(self, node: ClusterNode) -> None:

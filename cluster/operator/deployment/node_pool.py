@@ -28,6 +28,7 @@ from sentrio.node.system.network import Connector
 POLL_INTERVAL_SECONDS: Final = 0.1
 MIN_POLL_INTERVAL_SECONDS: Final = 0.01
 """The first interval when polling. It doubles up to POLL_INTERVAL_SECONDS."""
+MAX_POLL_INTERVAL_SECONDS: Final = 2.0
 STATS_BATCH_SLOTS: Final = 128
 """Slots per CLUSTER SLOT-STATS request, which blocks the node's other clients. Divides SLOTS."""
 KEY_COUNT: Final = b"key-count"
@@ -37,6 +38,14 @@ LOADING_TIMEOUT_SECONDS: Final = 600.0
 """Seconds to wait for a node that is loading its data."""
 MAX_DISCONNECTIONS: Final = 3
 """How often a repeatable request is sent again: once for each of the usual three sentinels."""
+
+
+async def pause_polling(began: float, interval: float = POLL_INTERVAL_SECONDS) -> None:
+    """Wait between two surveys, of which the last one began at this time.
+
+    The pause is as long as the survey, so that polling leaves a large cluster time to converge.
+    """
+    await trio.sleep(max(interval, min(trio.current_time() - began, MAX_POLL_INTERVAL_SECONDS)))
 
 
 class NodePool:
@@ -311,12 +320,13 @@ class NodePool:
         deadline = trio.current_time() + limit
         interval = MIN_POLL_INTERVAL_SECONDS
         while True:
+            began = trio.current_time()
             topology = await self.survey()
             if condition(topology):
                 return topology
             if trio.current_time() > deadline:
                 raise Failed(f"{what} within {limit:g} s")
-            await trio.sleep(interval)
+            await pause_polling(began, interval)
             interval = min(2 * interval, POLL_INTERVAL_SECONDS)
 
     async def count_keys(

@@ -17,7 +17,12 @@ from sentrio.cluster.operator.deployment.diagnosis import (
     diagnose_replicas,
 )
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.node_pool import NodePool, is_stable, knows_all
+from sentrio.cluster.operator.deployment.node_pool import (
+    NodePool,
+    is_stable,
+    knows_all,
+    pause_polling,
+)
 from sentrio.cluster.operator.deployment.ranges import format_ranges
 from sentrio.cluster.operator.deployment.topology import Member, Topology
 from sentrio.cluster.operator.tool.data_types import check_transfers
@@ -36,15 +41,19 @@ from sentrio.cluster.operator.tool.reshaping import show_moves
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Word
 from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import NodeLine
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET
 from sentrio.node.protocol.slots import SLOTS
 
 JOIN_TIMEOUT_SECONDS: Final = 60.0
 """Seconds that nodes may take to discover each other."""
+CATALOG_TIMEOUT_SECONDS: Final = 15.0
 MEET_INTERVAL_SECONDS: Final = 3.0
 """Seconds after which CLUSTER MEET is sent again."""
 POLL_INTERVAL_SECONDS: Final = 0.1
+MAX_MESHED_NODES: Final = 16
+"""Up to this many nodes with synchronous replication are all introduced to each other at once."""
 
 
 async def create(
@@ -255,6 +264,13 @@ async def meet_arguments(member: Member) -> list[Word]:
     return [host, member.address.port, *([] if usual else [bus_port])]
 
 
+async def _await_catalog(pool: NodePool, founder: Address) -> None:
+    """Wait until the owner of slot 0 has founded the catalog. Its sentinels may not run yet."""
+    with trio.move_on_after(CATALOG_TIMEOUT_SECONDS):
+        while not parse_info(await pool.call(founder, "CLUSTER", "INFO")).get("cluster_catalog_id"):
+            await trio.sleep(POLL_INTERVAL_SECONDS)
+
+
 async def _meet_all(pool: NodePool, members: dict[Address, Member]) -> None:
     """Send CLUSTER MEET until all nodes know each other. Raises Failed."""
     nodes = list(members)
@@ -262,7 +278,13 @@ async def _meet_all(pool: NodePool, members: dict[Address, Member]) -> None:
     ids = [member.id for member in members.values()]
     deadline = trio.current_time() + JOIN_TIMEOUT_SECONDS
     meet_again = 0.0
+    # The sentinels' catalog tells the nodes of each other, at a fraction of the handshakes' cost.
+    is_star = len(nodes) > MAX_MESHED_NODES and all(m.sync.takes_part for m in members.values())
+    if is_star:
+        await _await_catalog(pool, nodes[0])
+    acquaintances = 0
     while True:
+        began = trio.current_time()
         now = await _inspect_all(pool, nodes)
         missing = [node for node in nodes if not knows_all(now[node].view, ids)]
         if not missing:
@@ -273,16 +295,20 @@ async def _meet_all(pool: NodePool, members: dict[Address, Member]) -> None:
                 f"{JOIN_TIMEOUT_SECONDS:g} s. Check that the nodes can reach each other's bus "
                 f"ports (such as {first.me.bus_port})."
             )
+        before, acquaintances = acquaintances, sum(len(m.view.members()) for m in now.values())
+        if is_star and meet_again and acquaintances > before:
+            meet_again = trio.current_time() + MEET_INTERVAL_SECONDS
         if trio.current_time() >= meet_again:
+            limit = 1 if is_star and not meet_again else len(nodes)
             meet_again = trio.current_time() + MEET_INTERVAL_SECONDS
             # Gossip alone would take seconds until each node knows all others.
             for position, node in enumerate(nodes):
                 known = now[node].view.members()
-                for other in nodes[:position]:
+                for other in nodes[: min(position, limit)]:
                     if members[other].id not in known:
                         words = await meet_arguments(members[other])
                         await _send(pool, node, "CLUSTER", "MEET", *words)
-        await trio.sleep(POLL_INTERVAL_SECONDS)
+        await pause_polling(began)
 
 
 async def replicate(pool: NodePool, node: Address, master: str) -> None:
@@ -402,7 +428,13 @@ async def _join(pool: NodePool, topology: Topology, address: Address, new: Membe
     host = next(iter(topology.members.values()))
     deadline = trio.current_time() + JOIN_TIMEOUT_SECONDS
     meet_again = 0.0
+    # The sentinels' catalog tells the nodes of each other, at a fraction of the handshakes' cost.
+    is_star = len(nodes) > MAX_MESHED_NODES and all(m.sync.takes_part for m in members.values())
+    if is_star:
+        await _await_catalog(pool, nodes[0])
+    acquaintances = 0
     while True:
+        began = trio.current_time()
         now = await pool.inspect(address)
         topology = await pool.survey()
         known = all(new.id in member.view.members() for member in topology.members.values())
@@ -414,7 +446,11 @@ async def _join(pool: NodePool, topology: Topology, address: Address, new: Membe
                 f"{JOIN_TIMEOUT_SECONDS:g} s. Check that the nodes can reach each other's bus "
                 "ports."
             )
+        before, acquaintances = acquaintances, sum(len(m.view.members()) for m in now.values())
+        if is_star and meet_again and acquaintances > before:
+            meet_again = trio.current_time() + MEET_INTERVAL_SECONDS
         if trio.current_time() >= meet_again:
+            limit = 1 if is_star and not meet_again else len(nodes)
             meet_again = trio.current_time() + MEET_INTERVAL_SECONDS
             await _send(pool, address, "CLUSTER", "MEET", *await meet_arguments(host))
         await trio.sleep(POLL_INTERVAL_SECONDS)

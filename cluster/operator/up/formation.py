@@ -20,8 +20,8 @@ RESUME_TIMEOUT_SECONDS: Final = 15.0
 """Seconds to wait until the nodes of a resumed cluster have connected to each other."""
 
 FORMATION_NODE_TIMEOUT_MS: Final = 2000
-"""A short `cluster-node-timeout` that speeds up forming the cluster. Nodes gossip changes within
-half of it, and serve clients only after it has passed.
+"""A short `cluster-node-timeout` that speeds up forming a cluster with asynchronous replication. Its
+nodes gossip changes within half of it, and serve clients only after it has passed.
 """
 
 
@@ -40,9 +40,11 @@ async def form(pool: NodePool, plan: ClusterPlan, log: Callable[[str], None]) ->
                 RESUME_TIMEOUT_SECONDS,
             )
         return
-    await _set_node_timeout(pool, plan, FORMATION_NODE_TIMEOUT_MS)
+    if not plan.sync_replication:
+        await _set_node_timeout(pool, plan, FORMATION_NODE_TIMEOUT_MS)
     await create(pool, plan.addresses, plan.replicas, EventDisplay(log), min_masters=1)
-    await _set_node_timeout(pool, plan, plan.node_timeout)
+    if not plan.sync_replication:
+        await _set_node_timeout(pool, plan, plan.node_timeout)
 
 
 async def reshape(

@@ -39,7 +39,7 @@ from sentrio.cluster.operator.deployment.local.folder import (
     write_size,
 )
 from sentrio.cluster.operator.deployment.local.plan import SENTINEL_COMMAND, ClusterPlan
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.deployment.node_pool import NodePool, pause_polling
 from sentrio.cluster.operator.tool.forming import check_memory
 from sentrio.cluster.operator.up.formation import form, reshape
 from sentrio.cluster.operator.up.ports import claim_ports
@@ -187,10 +187,11 @@ class ClusterSupervisor:
             for process in self.processes:
                 if process.ended:
                     return self._describe_end(process)
+            began = trio.current_time()
             problem = await find_readiness_problem(self.pool, self.sentinels)
             if not problem or trio.current_time() > deadline:
                 return problem
-            await trio.sleep(POLL_INTERVAL_SECONDS)
+            await pause_polling(began, POLL_INTERVAL_SECONDS)
 
     async def resize(self, shards: int) -> None:
         """Add or remove shards while clients are served. Raises ToolError, Unreachable.

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 TIMEOUT_SECONDS: Final = 1.0
+MAX_EXTRA_TIMEOUT_SECONDS: Final = 2.0  # after a slow or missing answer
 NOT_SENTRIO: Final = "Only Sentrio's sentinels can store an in-sync set."
 
 R = TypeVar("R")
@@ -88,15 +89,20 @@ class SentinelConnections(Generic[R]):
         )
         network = self._server.tls.to_masters
         connection = AsyncConnection(network, parse_address(sentinel), credentials, TIMEOUT_SECONDS)
+        slack = 0.0
         with mailbox.scope, closing(connection):
             while True:
                 await mailbox.is_filled.wait()
                 mailbox.is_filled = trio.Event()
                 needs_handshake = config.boolean("tls-replication") and not connection.is_open
                 extra = MIN_TLS_HANDSHAKE_TIMEOUT_SECONDS if needs_handshake else 0.0
+                began = trio.current_time()
                 try:
                     reply = await connection.call(
-                        "SENTINEL", self._subcommand, encode(mailbox.request), extra_timeout=extra
+                        "SENTINEL",
+                        self._subcommand,
+                        encode(mailbox.request),
+                        extra_timeout=max(extra, slack),
                     )
                     response = decode(
                         self._response_type, reply if isinstance(reply, bytes | str) else b""
@@ -108,6 +114,8 @@ class SentinelConnections(Generic[R]):
                         self._server.log.notice(f"Sentinel {sentinel} answers again.")
                     mailbox.error = ""
                     self._on_response(sentinel, response)
+                # Connecting again would add to the load of a sentinel that is merely slow.
+                slack = min(2 * (trio.current_time() - began), MAX_EXTRA_TIMEOUT_SECONDS)
 
     def _note_failure(self, sentinel: str, mailbox: _Mailbox, error: Exception) -> None:
         if not mailbox.error and isinstance(error, ConnectionError):

@@ -8,6 +8,7 @@ from sentrio.node.replication.sync.catalog.contents import Batch, Catalog
 from sentrio.node.replication.sync.catalog.messages import CatalogRequest
 from sentrio.node.replication.sync.catalog.topology import CatalogTopology
 from sentrio.node.replication.sync.machine.acceptor import cast_vote
+from sentrio.node.replication.sync.machine.codec import decode, encode
 from sentrio.node.replication.sync.machine.messages import Vote
 
 
@@ -15,16 +16,18 @@ class CatalogAcceptor:
     """A sentinel's copy of one catalog, and its vote on the next epoch.
 
     ``saved`` is an earlier result of :meth:`dump`. While ``unsaved`` is set, no response may be
-    sent. The caller clears it when it saves the dump.
+    sent. The caller clears it when it saves the dump. Raises ValueError if ``saved`` is malformed.
     """
 
-    def __init__(self, saved: Vote[Batch] | None = None) -> None:
+    def __init__(self, saved: str = "") -> None:
         self.catalog = Catalog()
         self.topology = CatalogTopology()
         self._vote: Vote[Batch] = Vote()  # its record is left out
-        if saved is not None:
-            self._learn(saved.record or Batch(0, 0, ()))
-            self._vote = replace(saved, record=None)
+        self._dump = saved  # "": outdated
+        if saved:
+            vote = decode(Vote[Batch], saved)
+            self._learn(vote.record or Batch(0, 0, ()))
+            self._vote = replace(vote, record=None)
         self.unsaved = False
 
     def handle(self, request: CatalogRequest) -> Vote[Batch]:
@@ -32,17 +35,23 @@ class CatalogAcceptor:
         self._learn(request.known)
         if request.known.epoch == self.catalog.epoch:
             vote = cast_vote(self._vote, request.ballot, request.proposal)
-            self.unsaved |= vote != self._vote
-            self._vote = vote
+            if vote != self._vote:
+                self._set_vote(vote)
         return replace(self._vote, record=self.catalog.describe(request.known.epoch))
 
-    def dump(self) -> Vote[Batch]:
-        """Return all that must survive a crash."""
-        return replace(self._vote, record=self.catalog.describe(since=0))
+    def dump(self) -> str:
+        """Return all that must survive a crash, as one line."""
+        if not self._dump:
+            self._dump = encode(replace(self._vote, record=self.catalog.describe(since=0))).decode()
+        return self._dump
 
     def _learn(self, batch: Batch) -> None:
         epoch = self.catalog.epoch
         self.topology.apply(self.catalog.apply(batch))
         if self.catalog.epoch != epoch:
-            self._vote = Vote()
-            self.unsaved = True
+            self._set_vote(Vote())
+
+    def _set_vote(self, vote: Vote[Batch]) -> None:
+        self._vote = vote
+        self._dump = ""
+        self.unsaved = True

@@ -13,8 +13,9 @@ from sentrio.node.replication.sync.machine.proposer import Proposer
 from sentrio.node.replication.sync.machine.state import generate_id
 
 RETRY_INTERVAL_MS: Final = 200  # between two polls while a proposal or an epoch is awaited
-MIN_FETCH_INTERVAL_MS: Final = 100  # between two requests for epochs that other nodes announce
-FETCH_TIMEOUT_MS: Final = 1_000  # after which such an epoch is left to the regular polls
+FETCH_TIMEOUT_MS: Final = (
+    2_000  # after which an epoch that a node has announced is left to the regular polls
+)
 RESPONSE_VALIDITY_MS: Final = 2_000
 
 
@@ -24,6 +25,7 @@ class CatalogFollower:
     ``send`` is called with a sentinel's address and a request, which may be lost. The caller calls
     :meth:`advance` after each event, and when ``deadline`` is reached.
 
+    fetch_interval      the shortest time between two requests for epochs that other nodes announce
     unanswered_since    when the sentinels were first polled without a majority's answer, or 0
     must_announce       the sentinels have learned an epoch from this node. The caller tells the
                         other nodes, and clears it.
@@ -35,6 +37,7 @@ class CatalogFollower:
         self.id = id
         self.catalog = Catalog()
         self.sentinels: tuple[str, ...] = ()
+        self.fetch_interval = 0
         self.deadline = 0
         self.unanswered_since = 0
         self.must_announce = False
@@ -114,14 +117,16 @@ class CatalogFollower:
         if proposer.ballot is not None or self._is_unannounced:
             due = min(due, self._polled_at + RETRY_INTERVAL_MS)
         elif is_behind and not self._must_fetch:
-            due = min(due, max(self._polled_at, self._fetched_at) + RETRY_INTERVAL_MS)
+            retry = RETRY_INTERVAL_MS + self.fetch_interval
+            due = min(due, max(self._polled_at, self._fetched_at) + retry)
         if is_new or now >= due:
             self._poll(now)
-            due = now + min(interval, RETRY_INTERVAL_MS)
+            is_waiting = is_behind or proposer.ballot is not None or self._is_unannounced
+            due = now + min(interval, RETRY_INTERVAL_MS if is_waiting else interval)
         elif is_behind and self._must_fetch:
-            if now >= self._fetched_at + MIN_FETCH_INTERVAL_MS:
+            if now >= self._fetched_at + self.fetch_interval:
                 self._fetch(now)
-            due = min(due, self._fetched_at + MIN_FETCH_INTERVAL_MS)
+            due = min(due, self._fetched_at + (self.fetch_interval or RETRY_INTERVAL_MS))
         self.deadline = min(due, proposer.retry_at) if proposer.retry_at > now else due
 
     def _poll(self, now: int) -> None:
