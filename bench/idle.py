@@ -23,6 +23,7 @@ from bench.benchmark import (
     report_progress,
     seconds_option,
 )
+from bench.launched import UNIT, add_up, find_processes, measure_share, run_up
 from bench.programs import Servers
 from bench.results import (
     Measurement,
@@ -37,7 +38,6 @@ from sentrio.testing import SENTRIO, Cluster, SentinelProcess, ServerProcess
 SENTINELS: Final = 3
 QUORUM: Final = 2
 STARTS: Final = 9
-UNIT: Final = "% of a core"
 MEGABYTE: Final = 1 << 20
 MAX_MEMORY_MB: Final = 28.0
 """Megabytes that an idle node may use."""
@@ -57,17 +57,17 @@ def run(servers: Servers, seconds: float, nodes: int) -> Iterator[Table]:
     cluster of masters.
     """
     report_progress("sentrio up")
-    with _up(servers.ours, SENTINELS) as document:
+    with run_up(servers.ours) as document:
         supervisor = psutil.Process(document["process_id"])
         running = [supervisor, *supervisor.children(recursive=True)]
-        ours = _measure_share(running, seconds)
+        (ours,) = measure_share([running], seconds)
         our_memory = _measure_memory(document)
         with _view(document) as viewer:
-            viewed = _measure_share([*running, viewer], seconds)
-    with _up(servers.redis, 0) as document, ExitStack() as stack:
+            (viewed,) = measure_share([[*running, viewer]], seconds)
+    with run_up(servers.redis, "--sentinels", "0") as document, ExitStack() as stack:
         watchers = [psutil.Process(each.pid) for each in _monitor(stack, servers.redis, document)]
         # Redis's cluster needs neither the supervisor, nor our router and console.
-        theirs = _measure_share([*_find_nodes(document), *watchers], seconds)
+        (theirs,) = measure_share([[*find_processes(document, "nodes"), *watchers]], seconds)
         their_memory = _measure_memory(document)
     starts = [column_medians(found) for found in run_rounds(_measure_start, servers.pair, STARTS)]
     rows = [
@@ -90,26 +90,7 @@ def _measure_gossip(command: list[str], size: int, seconds: float) -> float:
     shares = [SLOTS // size + (at < SLOTS % size) for at in range(size)]
     with Cluster.of([command] * size) as cluster:
         processes = [psutil.Process(node.pid) for node in cluster.form(shares).nodes]
-        return _measure_share(processes, seconds) / size
-
-
-@contextmanager
-def _up(node: list[str], sentinels: int) -> Iterator[dict[str, Any]]:
-    """Run a cluster of six such nodes in the background, and yield what `sentrio up` says of it."""
-    with tempfile.TemporaryDirectory(prefix="sentrio-idle-") as folder:
-        where = ["--dir", f"{folder}/cluster"]
-        options = ["--node-command", shlex.join(node), "--sentinels", str(sentinels)]
-        command = [*SENTRIO, "up", "--wait", "--json", "--port", "auto", *where, *options]
-        try:
-            done = subprocess.run(command, check=True, stdout=subprocess.PIPE, cwd=folder)
-            yield json.loads(done.stdout)
-        finally:
-            down = [*SENTRIO, "down", *where]
-            subprocess.run(down, check=False, stdout=subprocess.DEVNULL, cwd=folder)
-
-
-def _find_nodes(document: dict[str, Any]) -> list[psutil.Process]:
-    return [psutil.Process(node["process_id"]) for node in document["nodes"]]
+        return measure_share([processes], seconds)[0] / size
 
 
 def _monitor(
@@ -162,22 +143,12 @@ def _view(document: dict[str, Any]) -> Iterator[psutil.Process]:
         os.close(master)
 
 
-def _measure_share(processes: Sequence[psutil.Process], seconds: float) -> float:
-    """Return how much of a core the processes use together, in percent, when they are at rest."""
-    time.sleep(seconds / 3)  # a new cluster gossips more, and its sentinels are still meeting
-    started, before = time.perf_counter(), _add_up(processes)
-    time.sleep(seconds)
-    return (_add_up(processes) - before) / (time.perf_counter() - started) * 100
-
-
-def _add_up(processes: Sequence[psutil.Process]) -> float:
-    times = [process.cpu_times() for process in processes]
-    return float(sum(each.user + each.system for each in times))
-
-
 def _measure_memory(document: dict[str, Any]) -> float:
     """Return the mean resident memory of the nodes in megabytes."""
-    return statistics.mean(node.memory_info().rss for node in _find_nodes(document)) / MEGABYTE
+    return (
+        statistics.mean(node.memory_info().rss for node in find_processes(document, "nodes"))
+        / MEGABYTE
+    )
 
 
 def _measure_start(command: list[str]) -> tuple[float, float]:
@@ -188,6 +159,6 @@ def _measure_start(command: list[str]) -> tuple[float, float]:
     try:
         server.wait_until_ready()
         waited = time.perf_counter() - began
-        return _add_up([psutil.Process(server.pid)]) * 1000, waited * 1000
+        return add_up([psutil.Process(server.pid)]) * 1000, waited * 1000
     finally:
         server.stop()

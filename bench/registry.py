@@ -34,6 +34,7 @@ MODULES: Final = PUBLISHED | {
     "module-api": "bench.module_api",
     "queues": "bench.queues.comparison",
     "replication": "bench.replication",
+    "scale": "bench.scale",
     "scripts": "bench.scripts",
     "search": "bench.search",
     "stalls": "bench.stalls",

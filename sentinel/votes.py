@@ -106,8 +106,9 @@ class VoteCommands(Component):
             driver.machine.save()
         has_changed = acceptor.catalog.epoch != epoch
         down = driver.machine.process_catalog_request(request, has_changed, driver.now())
+        reports = acceptor.exchange_reports(request, driver.now())
         self._save_vote(ctx)
-        return encode(CatalogResponse(request.catalog, self._acceptor.voter, vote, down))
+        return encode(CatalogResponse(request.catalog, self._acceptor.voter, vote, down, reports))
 
     @GROUP.command(
         "sentinel|sync-sets",

@@ -115,6 +115,8 @@ class AntiEntropy:
             stored = [entry for entry in entries if self.table.merge(entry)]
             for notify in self.on_entries if stored else ():
                 notify(stored)
+            if stored and self._machine.catalog.links.is_hub:
+                self._relay(stored, sender)
             if kind == CONFIRMED_PUSH:
                 self._send(link, ACKNOWLEDGEMENT, _strip(entries[-1:]))
             elif kind == PARTIAL_REPAIR and stored:
@@ -122,6 +124,15 @@ class AntiEntropy:
             elif kind == REPAIR:
                 self._has_been_repaired = True
                 self._report_caught_up()
+
+    def _relay(self, entries: list[SharedEntry], sender: ClusterNode) -> None:
+        """Pass entries on, since their sender may have no links to the other nodes."""
+        others = self._machine.state.others()
+        packet = self._make_packet(PUSH, entries)
+        if packet.message:
+            self._machine.multicast(
+                packet, [n for n in others if n.flags & ADDRESSES and n is not sender]
+            )
 
     def _report_caught_up(self) -> None:
         for notify in self.on_caught_up:

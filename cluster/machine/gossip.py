@@ -9,7 +9,7 @@ handshake, and the answer to a handshake that it has begun. Nor does it learn fr
 carry its own name.
 
 Nodes that the sentinels' catalog lists (:mod:`.catalog`) need none of that from each other. They
-keep their links, but ping only the nodes of their own shard, and those to which they have sent a
+ping only the nodes of their own shard, and those to which they have sent a
 message. So a node's idle traffic does not grow with the cluster.
 
 (``clusterProcessPacket``, ``clusterSendPing``, ``clusterProcessGossipSection`` in cluster.c.)
@@ -48,6 +48,8 @@ if TYPE_CHECKING:
     from sentrio.cluster.machine.machine import Machine
 
 MIN_HANDSHAKE_TIMEOUT_MS: Final = 1_000
+# With synchronous replication, gossip would not repeat a handshake that a busy node has missed.
+SYNC_HANDSHAKE_TIMEOUT_MS: Final = 15_000
 # The kernel retransmits a lost SYN after this time, and then at growing intervals.
 SYN_RETRANSMIT_MS: Final = 1_000
 # How long connecting may take. The kernel retries at growing intervals, so a longer attempt could
@@ -63,6 +65,7 @@ MIN_REDIAL_INTERVAL_MS: Final = 1_000
 # has silenced the sentinels, pings to all nodes would make it worse.
 MAX_FALLBACK_PINGS: Final = 5
 MAX_DIALS: Final = 12  # of remote peers in one scan, since a burst of handshakes delays all of them
+QUIET_PING_INTERVAL_MS: Final = 15_000  # between two pings at random, while the catalog is in force
 PING_SAMPLE_SIZE: Final = 5  # random nodes, of which the one with the oldest pong is pinged
 MIN_GOSSIP_ENTRIES: Final = 3  # entries in a packet, if there are as many nodes
 # A gossiped pong time is ignored if it is further ahead of this node's clock than this.
@@ -86,13 +89,22 @@ class GossipProtocol:
 
     def list_watched(self) -> list[ClusterNode]:
         """Return the nodes whose health this node checks by regular pings."""
-        view = self._machine.catalog.view
-        return [node for node in self._state.others() if not view.is_remote_peer(node)]
+        myself = self._state.myself
+        if self._machine.catalog.links.is_sparse:
+            return [node for node in self._state.shard_of(myself) if node is not myself]
+        others = self._state.others()
+        if not self._machine.catalog.is_enabled:
+            return others
+        return [
+            node for node in others if node.shard == myself.shard or not node.flags & NOFAILOVER
+        ]
 
-    def connect_all(self) -> None:
-        """Connect to all nodes without a link. End attempts that take too long."""
+    def connect_all(self, *, is_urgent: bool = False) -> None:
+        """Connect to the nodes without a link, ``is_urgent``: all at once. End slow attempts."""
         machine = self._machine
         limit = max(self._settings.node_timeout, MIN_HANDSHAKE_TIMEOUT_MS)
+        if machine.catalog.is_enabled:
+            limit = max(limit, SYNC_HANDSHAKE_TIMEOUT_MS)
         connect_timeout = TLS_CONNECT_TIMEOUT_MS if self._state.tls else CONNECT_TIMEOUT_MS
         peers = []
         for node in self._state.others():
@@ -105,12 +117,15 @@ class GossipProtocol:
             if node.link is None and node.has_address:
                 if not machine.catalog.view.is_remote_peer(node):
                     self._connect(node)
+                elif machine.catalog.links.is_dormant(node):
+                    node.ping_sent = 0
+                    node.flags &= ~PFAIL
                 elif self._is_dial_due(node):
                     peers.append(node)
         peers.sort(
             key=lambda node: (node.dialed_at, node.name < self._state.myself.name, node.name)
         )
-        for node in peers[:MAX_DIALS]:
+        for node in peers if is_urgent or machine.catalog.links.is_hub else peers[:MAX_DIALS]:
             self._connect(node)
 
     def _is_dial_due(self, node: ClusterNode) -> bool:
@@ -182,7 +197,7 @@ class GossipProtocol:
         machine = self._machine
         if machine.catalog.view.is_in_force:
             # These pings only reveal links that have broken without notice.
-            if machine.now - self._sampled_at < self._settings.node_timeout:
+            if machine.now - self._sampled_at < QUIET_PING_INTERVAL_MS:
                 return
             self._sampled_at = machine.now
         nodes = list(self._state.nodes.values())
@@ -527,7 +542,7 @@ class GossipProtocol:
     def _complete_handshake(self, node: ClusterNode, packet: Packet) -> None:
         """Learn the name and role of a node that has answered a handshake."""
         self._state.rename(node, packet.sender)
-        self._machine.catalog.planner.newcomer = node.name
+        self._machine.catalog.note_handshake()
         node.flags = node.flags & ~HANDSHAKE | packet.flags & (MASTER | REPLICA)
         if packet.flags & REPLICA:
             node.flags &= ~MASTER
@@ -687,11 +702,11 @@ class GossipProtocol:
             sender.human_name = human_name
             machine.save()
         if sender.client_addresses.text != packet.client_addresses:
-            self._learn_client_addresses(sender, packet.client_addresses)
+            self.learn_client_addresses(sender, packet.client_addresses)
         if packet.shard and sender.shard != packet.shard:
             self._learn_shard(sender, packet.shard)
 
-    def _learn_client_addresses(self, sender: ClusterNode, text: str) -> None:
+    def learn_client_addresses(self, sender: ClusterNode, text: str) -> None:
         """Learn what the sender announces to clients. An invalid text counts as none."""
         try:
             addresses = parse_addresses(text)

@@ -158,7 +158,7 @@ class ShardSlots:
         self._inherited_offer = 0  # slots that a predecessor may have lost, until `is_decided`
         self._is_unverified = False  # the log may be outdated, until `is_decided`
         self._withheld_since = 0
-        self._next_master: ClusterNode | None = None  # to be followed once the log has no slots
+        self.next_master: ClusterNode | None = None  # to be followed once the log has no slots
         # This replica's master, if that has no slots and is unreachable, and since when.
         self._lost_master: ClusterNode | None = None
         self._lost_at = 0
@@ -188,7 +188,7 @@ class ShardSlots:
     @property
     def is_busy(self) -> bool:
         """Whether anything waits for a tick."""
-        return self.is_waiting or self._next_master is not None
+        return self.is_waiting or self.next_master is not None
 
     @property
     def is_waiting(self) -> bool:
@@ -507,7 +507,7 @@ class ShardSlots:
         if self.is_sibling(master):
             return not is_master
         if is_master or self.is_bound:
-            self._next_master = master
+            self.next_master = master
             return False
         return True
 
@@ -520,7 +520,7 @@ class ShardSlots:
         """Act on the view, and log its changes. Called after each event."""
         membership = self.driver.membership()
         if membership is Membership.NONE:
-            self._next_master = None
+            self.next_master = None
             return
         if self.is_serving:
             self._follow_peers()
@@ -530,7 +530,8 @@ class ShardSlots:
             self._review_follower()
 
     def _find_newest_sibling(self) -> ClusterNode | None:
-        others = [n for n in self._state.others() if n.is_master and self.is_sibling(n)]
+        shards = (self._state.myself.shard, self.driver.shard_id() or None)
+        others = [node for node in self._state.others() if node.shard in shards and node.is_master]
         return max(others, key=lambda node: node.config_epoch, default=None)
 
     def _review_master(self) -> None:
@@ -545,7 +546,7 @@ class ShardSlots:
                 self._rival_epoch = rival.config_epoch
                 self.driver.poll_record()
         # Other nodes unassign a demoted master's slots, so the new owner's claim must come first.
-        owner = self._next_master if self._check_next_master() else None
+        owner = self.next_master if self._check_next_master() else None
         is_announced = owner is not None and not slot_bits(owner.slots) & ~slot_bits(
             owner.claims or b""
         )
@@ -577,23 +578,23 @@ class ShardSlots:
                 machine.replicate(newest, machine.now)
                 return
         if head.master is not None and not self.is_sibling(head.master):
-            self._next_master = head.master
+            self.next_master = head.master
         if self._check_next_master() and not self.is_bound:
             self._join_next_master()
 
     def _check_next_master(self) -> bool:
         """Return whether there is still a reason to follow the master of another shard."""
         myself = self._state.myself
-        node = self._next_master
+        node = self.next_master
         head = myself.master or myself
         is_known = node is not None and node.is_master and node.name in self._state.nodes
         if not is_known or node is head or head.slot_count:
-            self._next_master = None
-        return self._next_master is not None
+            self.next_master = None
+        return self.next_master is not None
 
     def _join_next_master(self) -> None:
         machine = self._machine
-        master, self._next_master = self._next_master, None
+        master, self.next_master = self.next_master, None
         if master is not None and not (self.is_serving and machine.slot_moves.any_in_progress):
             machine.log("notice", f"The shard has no slots left. Replicating {master.name}")
             machine.replicate(master, machine.now)

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -19,6 +20,8 @@ if TYPE_CHECKING:
     from sentrio.node.engine.session import Session
     from sentrio.node.services.pubsub import PubSub, Subscribers
 
+LINK_CHECK_MS: Final = 10  # while other nodes are linking to this one
+
 
 class AnnouncedSubscriptions(Component):
     """Announces channels and patterns, and holds the reply to SUBSCRIBE until they are known."""
@@ -30,6 +33,8 @@ class AnnouncedSubscriptions(Component):
         # A router subscribes to keyspace events at every master. The master that counts the
         # receivers of a message has such a subscription itself, so those here must not count.
         self._repeated: dict[Topic, set[Session]] = {}
+        self._links = cluster.machine.catalog.links
+        self._unlinked: list[Callable[[], None]] = []  # confirmations that wait for links
         self._changed = trio.Event()
         pubsub.on_change.append(self._note)
         pubsub.on_subscribed.append(self._hold_replies)
@@ -52,16 +57,28 @@ class AnnouncedSubscriptions(Component):
             # A router takes a client's subscriptions one at a time. Celery subscribes to the result
             # of each task and does not wait, so a backlog of subscriptions would lose results.
             self._announcer.expect_more(self._now())
-        if not self._announcer.announce(self._now()):
+        if self._announcer.has_subscribers:
+            self._links.become_hub(self._now())
+        is_linking = self._links.find_deadline(self._now()) != 0
+        if not self._announcer.announce(self._now()) or is_linking:
             if session.promises is None:
                 session.promises = Promises(session)
-            batch = session.promises.hold()
-            self._announcer.await_acknowledgements(partial(batch.fulfill, SUPPRESSED, b""))
+            confirm = partial(session.promises.hold().fulfill, SUPPRESSED, b"")
+            if is_linking:
+                self._unlinked.append(confirm)
+            else:
+                self._announcer.await_acknowledgements(confirm)
         self._changed.set()
 
     async def run(self) -> None:
         while True:
             self._changed = trio.Event()
+            if self._unlinked and not self._links.find_deadline(self._now()):
+                for confirm in self._unlinked:
+                    self._announcer.await_acknowledgements(confirm)
+                self._unlinked.clear()
             delay_ms = self._announcer.advance(self._now())
+            if self._unlinked:
+                delay_ms = min(delay_ms or LINK_CHECK_MS, LINK_CHECK_MS)
             with trio.move_on_after(math.inf if delay_ms is None else delay_ms / 1000):
                 await self._changed.wait()

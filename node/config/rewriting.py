@@ -142,7 +142,7 @@ def merge(
     """Return the new content of the config file, given its present content and the new lines.
 
     `subject_of` returns the subject of a statement that is not a directive, given its words.
-    Statements without a subject are kept. Lines of the file that are among `earlier` need no parsing.
+    Statements without a subject are kept. Lines that are among `earlier` need no parsing.
     """
     draft = _Draft()
     draft.read(config, content, subject_of, {line: subject for subject, line, _ in earlier})

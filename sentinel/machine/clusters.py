@@ -57,6 +57,7 @@ if TYPE_CHECKING:
 
 MIN_POLL_ALL_INTERVAL_MS: Final = 200  # between two polls of all nodes that suspect() triggers
 
+ANNOUNCEMENT_MS_PER_NODE: Final = 3  # between two announcements of a catalog's epochs
 # How long a node must be SDOWN before the other nodes are told. Most failovers take less.
 REPORT_DELAY_MS: Final = 1_000
 
@@ -120,6 +121,7 @@ class ClusterMonitor:
         """Ask the nodes of all clusters for their views, and publish hellos, each if it is due."""
         for cluster in self._machine.state.clusters.values():
             self.poller.advance(cluster)
+            self._announce_epoch(cluster)
             self._machine.hello.publish_in_cluster(cluster)
 
     def suspect(self, master: Master) -> None:
@@ -200,6 +202,7 @@ class ClusterMonitor:
             if cluster.catalog == request.catalog:
                 if has_changed:
                     self.follow(cluster)
+                    self._announce_epoch(cluster)
                     machine.wake_soon()
                 since = machine.now - REPORT_DELAY_MS
                 return tuple(
@@ -210,6 +213,22 @@ class ClusterMonitor:
                     if node.flags & S_DOWN and node.s_down_since <= since
                 )
         return ()
+
+    def _announce_epoch(self, cluster: MonitoredCluster) -> None:
+        """Tell the nodes that their catalog has changed, at a rate that they can follow."""
+        machine = self._machine
+        acceptor = machine.state.catalogs.get(cluster.catalog)
+        if acceptor is None or acceptor.catalog.epoch == cluster.announced_epoch:
+            return
+        due = cluster.announced_at + len(acceptor.topology.nodes) * ANNOUNCEMENT_MS_PER_NODE
+        if machine.now < due:
+            machine.wake_at(due)
+            return
+        cluster.announced_epoch, cluster.announced_at = acceptor.catalog.epoch, machine.now
+        words = [b"CATALOG", cluster.catalog.encode(), b"%d" % cluster.announced_epoch]
+        for node in cluster.instances(machine.state):
+            if node.sync is not None and node.link.commands_open and not node.has(S_DOWN):
+                machine.request(node, [machine.command(node, "CLUSTER"), *words], is_urgent=True)
 
     def _find_catalog(self, cluster: MonitoredCluster) -> CatalogTopology | None:
         """Return the topology of a cluster's catalog, unless gossip decides on any of its nodes."""

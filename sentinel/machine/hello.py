@@ -8,7 +8,8 @@ also sends them to the other sentinels directly, by PUBLISH.
 The nodes of a cluster pass messages on to each other. So the hellos of all shards are published
 together at one node, at each node in turn. A sentinel that monitors one shard monitors them all.
 With synchronous replication, hellos have nothing to say but that, so one hello stands for all
-shards. It goes directly to the other sentinels, and to a node only while one of them is missing.
+shards. It goes to the other sentinels directly, too. A large cluster's nodes pass on no hellos, so
+they get one only while a sentinel is missing.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.resp import Error, Reply
+from sentrio.node.replication.sync.catalog.topology import MAX_MESHED_NODES
 from sentrio.sentinel.machine import election
 from sentrio.sentinel.machine.in_sync import is_synchronous
 from sentrio.sentinel.machine.links import HELLO_CHANNEL
@@ -147,7 +149,8 @@ class Hellos:
         if 0 <= since < self._machine.timings.publish_period - self._machine.early_send_ms:
             return
         masters = cluster.masters(self._state)
-        if masters and is_synchronous(cluster, self._state):
+        is_sync = is_synchronous(cluster, self._state)
+        if masters and is_sync:
             # Each shard has its turn, so that the sentinels compare their names for all of them.
             masters = [self._machine.random.choice(masters)]
             cluster.hellos_sent = now
@@ -155,12 +158,16 @@ class Hellos:
             for peer in peers:
                 self.publish(peer)
             acceptor = self._state.catalogs.get(cluster.catalog)
-            if acceptor and len(peers) + 1 >= len(acceptor.catalog.voters):
-                return
+            if acceptor and len(acceptor.topology.nodes) > MAX_MESHED_NODES:
+                if len(peers) + 1 >= len(acceptor.catalog.voters):
+                    return
         nodes = [
             node
             for node in cluster.instances(self._state)
-            if node.link.commands_open and not node.hello_pending and not node.has(S_DOWN)
+            if node.link.commands_open
+            and not node.hello_pending
+            and not node.has(S_DOWN)
+            and (node.link.listens or not is_sync)
         ]
         if nodes:
             cluster.hellos_sent = now

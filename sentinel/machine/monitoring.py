@@ -51,6 +51,9 @@ RECONF_INFO_PERIOD_MS: Final = 200  # for replicas that are being pointed to the
 # at first. The period then grows.
 MIN_INFO_PERIOD_MS: Final = 10
 
+# All that a sentinel reads. A master with an in-sync set is asked so often that the cost matters.
+SYNC_INFO_SECTIONS: Final = (b"server", b"replication", b"keyspace")
+
 
 class Monitoring:
     """Sends PING, INFO and hellos, and processes the replies to PING and INFO."""
@@ -146,6 +149,8 @@ class Monitoring:
         if link.commands_open and (behind or is_repeated or not instance.info_pending):
             instance.info_pending = True
             argv = [self._machine.command(instance, "INFO")]
+            if instance.sync is not None and instance.info_refreshed >= link.commands_since:
+                argv += SYNC_INFO_SECTIONS
             hear = partial(self._process_info_reply, instance)
             self._machine.ask(instance, argv, hear, follows=behind)
 

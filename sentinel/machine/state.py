@@ -421,6 +421,8 @@ class MonitoredCluster:
         self.registry = ShardRegistry(name)
         self.topology = MergedTopology()
         self.catalog = ""  # the ID of the catalog that its nodes follow, as they last said
+        self.announced_epoch = 0  # of that catalog, as the nodes were last told
+        self.announced_at = 0
         self.is_cataloged = False  # that catalog lists all nodes, so ``topology`` comes from it
         # The last views of the nodes that can be reached, by node ID, oldest first; and when each
         # was last confirmed. Both have the same keys.

@@ -1,10 +1,8 @@
 """Finds or founds the cluster's catalog, and decides when a node polls and proposes.
 
 A cluster is formed by Redis's commands, often before any sentinel runs. The recorded master of
-slot 0 then founds a catalog under a random ID. The other nodes learn the ID from the bus, and enter
+slot 0 then founds a catalog under a new ID. The other nodes learn the ID from the bus, and enter
 themselves and their slots.
-
-Proposers that compete slow each other down. Nodes therefore take turns, and each proposal carries all that its node knows about the others.
 """
 
 from __future__ import annotations
@@ -12,10 +10,11 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING, Final
 
+from sentrio.cluster.machine.catalog.links import LinkPolicy
 from sentrio.cluster.machine.catalog.planner import CatalogPlanner
 from sentrio.cluster.machine.catalog.view import Announcement, CatalogView
 from sentrio.cluster.machine.message import Packet, Publication
-from sentrio.cluster.machine.state import SYNC, ClusterNode, random_name, slot_bits
+from sentrio.cluster.machine.state import SYNC, ClusterNode, slot_bits
 from sentrio.node.replication.sync.catalog.follower import CatalogFollower
 
 if TYPE_CHECKING:
@@ -30,10 +29,7 @@ ALERT_POLL_MS: Final = 1_000
 FAST_POLL_MS: Final = 200
 # While another shard's node seems to be down, the cluster as a whole polls once in this time.
 CLUSTER_POLL_MS: Final = 250
-# Between two fetches of announced epochs, for each node, so that the sentinels' load stays the same.
-FETCH_MS_PER_NODE: Final = 10
-MAX_FETCH_INTERVAL_MS: Final = 700
-TURN_MS: Final = 300  # for each node ahead of this one to make its proposal
+SETTLING_MS: Final = 5_000  # after a change of the catalog, in which more are likely
 ANSWER_TIMEOUT_MS: Final = 1_000  # after which a node without the sentinels' answer pings again
 MAX_QUORUM_AGE_MS: Final = 2_000  # of the answers on which an operator's command relies
 URGENT_MS: Final = 500  # for how long :meth:`CatalogClient.expedite` lasts
@@ -45,6 +41,7 @@ class CatalogClient:
     def __init__(self, machine: Machine) -> None:
         self.view = CatalogView(machine)
         self.planner = CatalogPlanner(machine, self.view)
+        self.links = LinkPolicy(machine)
         self.follower: CatalogFollower | None = None
         self.deadline = sys.maxsize  # when the next tick is needed
         self._machine = machine
@@ -53,11 +50,11 @@ class CatalogClient:
         self._published: tuple[object, ...] = ()  # what the other nodes have last been told
         self._broadcast: tuple[object, ...] = ()  # the same, with all that a broadcast carries
         self._planned: tuple[object, ...] = ()  # the inputs of the last plan
+        self._wanted: Batch | None = None  # its result
         self._unlisted_epoch = 0  # the last config epoch that the catalog did not publish
         self._poll_interval = IDLE_POLL_MS
         self._urgent_until = 0
-        self._turn = sys.maxsize  # when the last plan is to be proposed
-        self._waiting_since = 0  # for this node's turn to propose; 0: it wants no change
+        self._changed_at = 0  # when the copy last changed
         self._founder_since = 0  # since when no master with a lower slot has taken part
         self._founder_nodes = 0  # how many nodes were known then
 
@@ -85,7 +82,7 @@ class CatalogClient:
         return self.follower is not None and self.follower.has_quorum(since)
 
     def expedite(self) -> None:
-        """Poll soon, and propose without waiting for this node's turn, because a client waits."""
+        """Poll the sentinels soon, because a client waits."""
         self._urgent_until = self._machine.now + URGENT_MS
 
     def note_promotion(self) -> None:
@@ -95,10 +92,22 @@ class CatalogClient:
     # The catalog's identity.
 
     def adopt(self, id: str) -> None:
-        """Follow the catalog with this ID, unless this node has one."""
-        if id and not self._state.catalog and id not in self._abandoned and self.is_enabled:
-            self._state.catalog = id
-            self._machine.save()
+        """Follow the catalog with this ID, unless this node has one with a smaller ID.
+
+        There are two only if parts of a cluster were formed apart, and have met since.
+        """
+        state = self._state
+        if not id or id in self._abandoned or not self.is_enabled:
+            return
+        if state.catalog:
+            machine = self._machine
+            is_moving = state.migrating or state.importing or machine.slot_moves.any_in_progress
+            if id >= state.catalog or is_moving or machine.shard.is_waiting:
+                return
+            machine.log("notice", f"Leaving the catalog {state.catalog} for {id}")
+            self.leave()
+        state.catalog = id
+        self._machine.save()
 
     def leave(self) -> None:
         """Stop following the catalog, and continue with Redis's rules."""
@@ -106,6 +115,7 @@ class CatalogClient:
         self.deadline = sys.maxsize
         self._state.catalog = ""
         self.view.clear()
+        self.links.is_sparse = False
         self.planner = CatalogPlanner(self._machine, self.view)
         self._machine.shard.leave_catalog()
         self._machine.save()
@@ -114,6 +124,7 @@ class CatalogClient:
     def _follow(self, id: str) -> None:
         machine = self._machine
         send = machine.shard.driver.send_to_sentinel
+        self._planned = ()
         self.follower = CatalogFollower(id, machine.myself.name, send, machine.random)
         self.follower.sentinels = machine.shard.driver.list_sentinels()
 
@@ -132,7 +143,8 @@ class CatalogClient:
             return True
         # The owner of slot 0 may be about to join, or to switch synchronous replication on.
         is_first = not any(view.takes_part(n) and slot_bits(n.slots) & lower for n in others)
-        if not is_first or not others or len(others) != self._founder_nodes:
+        has_heard_all = all(node.data_received and not node.in_handshake for node in others)
+        if not (is_first and others and has_heard_all) or len(others) != self._founder_nodes:
             self._founder_since, self._founder_nodes = machine.now, len(others)
         return machine.now - (self._founder_since or machine.now) > machine.settings.node_timeout
 
@@ -151,14 +163,24 @@ class CatalogClient:
         if publication is not None and packet.shard is not None:
             self.view.announce(sender, Announcement(publication, packet.shard, packet.master))
             self.adopt(publication.catalog)
-            if self.follower is not None and publication.catalog == self.follower.id:
-                self.follower.note_epoch(publication.epoch, self._machine.now)
-        elif not sender.flags & SYNC:
-            self.view.forget(sender)
-        if self.epoch:
-            self.planner.note_ping(sender)
-            if sender.name in self.planner.news:
-                self._planned = ()
+            self.note_epoch(publication.catalog, publication.epoch)
+        if sender.flags & SYNC:
+            self.planner.departures.pop(sender.name, None)
+            return
+        self.view.forget(sender)
+        if self.view.lists(sender):
+            self.planner.departures[sender.name] = None
+            self._planned = ()
+
+    def note_epoch(self, id: str, epoch: int) -> None:
+        """Note that a sentinel or another node has this epoch of a catalog."""
+        if self.follower is not None and id == self.follower.id:
+            self.follower.note_epoch(epoch, self._machine.now)
+
+    def note_handshake(self) -> None:
+        """Note that this node has met another one, which lets it rejoin after its removal."""
+        self.planner.is_invited = True
+        self._planned = ()
 
     def _describe_myself(self) -> tuple[object, ...]:
         """Return what other nodes learn about this one from its pings alone."""
@@ -204,14 +226,12 @@ class CatalogClient:
         changes = follower.receive(sentinel, response, now)
         if follower.catalog.epoch == epoch:
             return
-        self._waiting_since = 0
+        self._changed_at = now
         self.adopt(follower.id)
-        news = list(self.planner.news.values())
-        self.planner.note_entries(self.view.apply(changes))
-        # A node's ping may have told more since this node's proposal, or before its first copy.
-        for node in self._state.others() if not epoch else news:
-            if node.name in self.view.announcements:
-                self.planner.note_ping(node)
+        names = self.view.apply(changes)
+        self.planner.note_entries(names)
+        if epoch and machine.myself.name in names:
+            self.planner.is_invited = False
         machine.recheck_state()
         self._update_health()
 
@@ -219,13 +239,16 @@ class CatalogClient:
         """Do the work that can wait for a tick."""
         machine = self._machine
         self._announce_changes()
+        self.links.update()
         if not self.is_enabled:
             return
         if not self._state.catalog:
             for announcement in self.view.announcements.values():
                 self.adopt(announcement.publication.catalog)
             if self.follower is None and not self.is_binding and self._may_found():
-                self._follow(random_name(machine.random))
+                # The ID is smallest for the lowest slot, and then for the oldest catalog.
+                first = next(machine.myself.iterate_slots())
+                self._follow(f"{first:04x}{machine.now:012x}{machine.random.getrandbits(96):024x}")
         follower = self.follower
         if follower is None:
             return
@@ -254,12 +277,20 @@ class CatalogClient:
         is_answered = not since or machine.now - since < ANSWER_TIMEOUT_MS
         is_exclusive = myself.name in topology.nodes
         interval = IDLE_POLL_MS if is_answered and self.follower.catalog.epoch else ALERT_POLL_MS
+        # The sentinels announce epochs only to the nodes of shards with slots, once they know them.
+        is_new = machine.now - self._changed_at < SETTLING_MS
+        if self.links.is_sparse and (is_new or not (myself.master or myself).slot_count):
+            interval = min(interval, SETTLING_MS // 2)
         if myself.name in topology.failed:
             interval = FAST_POLL_MS if is_answered else ALERT_POLL_MS
         for node in self._state.others():
             if node.name not in topology.nodes:
                 is_exclusive &= node.in_handshake or self.view.takes_part(node)
-            elif not node.failed and (node.suspect or node.link is None or not node.link.open):
+            elif (
+                not node.failed
+                and node.ping_sent
+                and (node.suspect or not (node.link and node.link.open))
+            ):
                 nodes = 0 if node.shard == myself.shard else len(topology.nodes)
                 interval = min(interval, max(ALERT_POLL_MS, nodes * CLUSTER_POLL_MS))
         is_outdated = not is_answered and any(
@@ -289,47 +320,31 @@ class CatalogClient:
             return
         follower.sentinels = sentinels
         is_urgent = machine.now < self._urgent_until or machine.shard.is_waiting
-        is_next = self._turn - self._waiting_since <= TURN_MS
-        nodes = 0 if is_urgent or is_next else len(self._state.nodes)
-        follower.fetch_interval = min(nodes * FETCH_MS_PER_NODE, MAX_FETCH_INTERVAL_MS)
+        follower.contenders = len(self._state.nodes)
         wanted = self._plan(follower, is_urgent or bool(self.planner.removals))
         follower.advance(wanted, FAST_POLL_MS if is_urgent else self._poll_interval, machine.now)
-        self.deadline = min(
-            self._turn if self._turn > machine.now else sys.maxsize, follower.deadline
-        )
+        self.deadline = follower.deadline
         if follower.must_announce:
             follower.must_announce = False
             machine.schedule_pong_broadcast()
 
     def _plan(self, follower: CatalogFollower, is_urgent: bool) -> Batch | None:
-        """Return the batch to propose now, if there is one and it is this node's turn."""
+        """Return the batch to propose, if there is one."""
         machine = self._machine
         planner = self.planner
         catalog = follower.catalog
         is_founder = not self._state.catalog and machine.shard.is_serving
-        if not (is_founder or (catalog.epoch and self.is_binding)):
+        if not (is_founder or (catalog.epoch and (self.is_binding or planner.is_invited))):
             return None
         myself = machine.myself
         inputs = (myself.slots, myself.config_epoch, myself.master, myself.ip, self._published)
-        if inputs == self._planned and machine.now < self._turn and not is_urgent:
-            return None
-        draft = planner.plan_own(follower)
-        voters = planner.find_voters(follower)
-        changes = draft.list_changes()
-        self._planned, self._turn = inputs, sys.maxsize
-        if not changes and not planner.news and voters == catalog.voters:
-            self._waiting_since = 0
-            return None
-        self._waiting_since = self._waiting_since or machine.now
-        is_first = is_urgent or is_founder or voters != catalog.voters
-        self._turn = self._waiting_since + (
-            0 if is_first else planner.count_ahead(changes) * TURN_MS
-        )
-        if machine.now < self._turn:
-            return None
-        planner.add_news(draft, catalog.epoch + 1)
-        changes = draft.list_changes()
-        if not changes and voters == catalog.voters:
-            planner.news.clear()
-            return None
-        return catalog.draft(changes, voters)
+        if inputs != self._planned or is_urgent:
+            self._planned = inputs
+            follower.report = planner.report()
+            draft = planner.plan(follower, follower.report)
+            voters = planner.find_voters(follower)
+            self._wanted = None
+            if draft.list_changes() or voters != catalog.voters:
+                planner.add_reports(draft, follower)
+                self._wanted = catalog.draft(draft.list_changes(), voters)
+        return self._wanted

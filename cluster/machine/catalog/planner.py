@@ -7,101 +7,62 @@ the next epoch, if it is still needed.
 =============================== ===============================================================
 the catalog gets                from
 =============================== ===============================================================
-a node's address                the node itself
-a new node or shard, a role     the node itself, or any node that it has told on the bus
-a shard's master and slots      the master that the shard's record has promoted
+a node's address and role       the node's report
+a shard's master, a new shard   the report of the master that the shard's record has promoted
+changes of a shard's slots      that master
 that a node has failed          any node that has that from a majority of the sentinels
 that it has recovered           the node itself, once no majority considers it down
 the voters                      the master of the first shard, which copies them from its record
 =============================== ===============================================================
+
+The sentinels pass the nodes' reports on to proposers, so that one proposal serves all nodes that
+start, or are promoted, at the same time.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from sentrio.cluster.machine.slot_moves import is_grant_valid
-from sentrio.cluster.machine.state import SYNC, ClusterNode, slot_bits
-from sentrio.node.protocol.slots import SLOTS
+from sentrio.cluster.machine.state import slot_bits
+from sentrio.node.protocol.slots import format_slots, parse_slots
+from sentrio.node.replication.sync.catalog.messages import NodeReport
 from sentrio.node.replication.sync.catalog.topology import (
-    NODE,
     NodeEntry,
     ShardEntry,
     TopologyDraft,
+    format_node,
+    parse_node,
 )
 
 if TYPE_CHECKING:
     from sentrio.cluster.machine.catalog.view import CatalogView
     from sentrio.cluster.machine.machine import Machine
-    from sentrio.node.replication.sync.catalog.contents import Changes
     from sentrio.node.replication.sync.catalog.follower import CatalogFollower
-
-NEWCOMER_TURNS: Final = 20
-"""For how many turns an unlisted node leaves its entry to the node that it has met."""
 
 
 class CatalogPlanner:
     """The changes that one node wants.
 
-    news        the nodes whose last ping contradicts their entry, by ID
-    newcomer    the ID of the node with which this one has last completed a handshake
+    departures  the listed nodes that have switched synchronous replication off, by ID
     removals    the nodes that an operator has told this one to forget, by ID
+    is_invited  this node has completed a handshake since it last saw that it was removed
     """
 
     def __init__(self, machine: Machine, view: CatalogView) -> None:
-        self.news: dict[str, ClusterNode] = {}
-        self.newcomer = ""
+        self.departures: dict[str, None] = {}
         self.removals: dict[str, None] = {}
+        self.is_invited = False
         self._machine = machine
         self._state = machine.state
         self._view = view
 
-    def note_ping(self, node: ClusterNode) -> None:
-        """Compare a node's ping with its entry."""
-        is_known = self._describe_other(node) == self._view.topology.nodes.get(node.name)
-        if is_known and not self._leads_new_shard(node):
-            self.news.pop(node.name, None)
-        else:
-            self.news[node.name] = node
-
     def note_entries(self, names: list[str]) -> None:
-        """Note that these nodes' entries have changed. A node corrects its own if it is wrong."""
+        """Note that these nodes' entries have changed."""
         for name in names:
-            self.news.pop(name, None)
+            self.departures.pop(name, None)
             if name not in self._view.topology.nodes:
                 self.removals.pop(name, None)
-
-    def count_ahead(self, changes: Changes) -> int:
-        """Return how many nodes should have their turn before this one proposes these changes."""
-        topology = self._view.topology
-        myself = self._state.myself
-        known = topology.nodes.get(myself.name)
-        is_new_shard = self._machine.shard.is_serving and myself.shard not in topology.shards
-        if known is None:
-            return NEWCOMER_TURNS
-        if not is_new_shard and (
-            changes.keys() - {f"{NODE}/{myself.name}"} or self._describe_myself()[:-2] != known[:-2]
-        ):
-            return sum(name < myself.name for name in self._list_promoted())
-        # Any node can enter the rest. The masters try in the order of their slots.
-        if self.newcomer in self.news and self.newcomer not in topology.nodes:
-            return 0
-        shards = sorted(topology.shards.values(), key=lambda each: _find_first(each.slots))
-        masters = [each.master for each in shards if each.master not in topology.failed]
-        if myself.name in masters:
-            return masters.index(myself.name)
-        return len(masters) + sum(name < myself.name for name in topology.nodes)
-
-    def _list_promoted(self) -> list[str]:
-        """Return the IDs of the masters that have announced a promotion that the catalog lacks."""
-        shards = self._view.topology.shards
-        return [
-            name
-            for name, (publication, shard, _) in self._view.announcements.items()
-            if shard in shards
-            and publication.master_epoch > shards[shard].master_epoch
-            and self._state.nodes[name].link is not None
-        ]
 
     def find_voters(self, follower: CatalogFollower) -> tuple[str, ...]:
         """Return the sentinels that should decide on the epoch after the next.
@@ -110,134 +71,107 @@ class CatalogPlanner:
         """
         shard = self._machine.shard
         topology = self._view.topology
-        alive = [
-            name for name, each in topology.shards.items() if each.master not in topology.failed
-        ]
+        alive = [key for key, each in topology.shards.items() if each.master not in topology.failed]
         is_first = shard.is_registered and shard.driver.shard_id() == min(alive, default="")
-        return (
-            shard.driver.voters()
-            if is_first or not follower.catalog.epoch
-            else follower.catalog.voters
-        )
+        if is_first or not follower.catalog.epoch:
+            return shard.driver.voters()
+        return follower.catalog.voters
 
-    def plan_own(self, follower: CatalogFollower) -> TopologyDraft:
-        """Return the changes that no other node can make for this one."""
+    def plan(self, follower: CatalogFollower, own: NodeReport | None) -> TopologyDraft:
+        """Return the changes that this node wants. ``own`` is the result of :meth:`report`."""
         draft = TopologyDraft(self._view.topology)
         myself = self._state.myself
-        draft.add_node(myself.name, self._describe_myself())
+        epoch = follower.catalog.epoch + 1
+        if own is not None:
+            self._enter(draft, own, epoch)
         down = follower.list_down(self._machine.now)
         if down is not None:
             draft.failed.update({name: None for name in sorted(down) if name in draft.nodes})
             if myself.name not in down:
                 draft.failed.pop(myself.name, None)
-        if self._machine.shard.is_serving and myself.is_master:
-            self._plan_shard(draft, follower.catalog.epoch + 1)
+        shard = self._machine.shard
+        if shard.is_registered and shard.entry is not None:
+            self._plan_shard(draft, shard.entry, epoch)
+        for name in self.departures:
+            draft.drop_node(name)
+            draft.shards = {key: each for key, each in draft.shards.items() if each.master != name}
         for name in self.removals:
             draft.remove_node(name)
         return draft
 
-    def add_news(self, draft: TopologyDraft, epoch: int) -> None:
-        """Add what other nodes have said about themselves, which saves them a proposal each."""
-        for name, node in self.news.items():
-            if name in self.removals or name not in self._state.nodes:
-                continue
-            entry = self._describe_other(node)
-            if entry is not None:
-                draft.add_node(name, entry)
-                if self._leads_new_shard(node) and node.shard not in draft.shards:
-                    self._add_shard(draft, node, epoch)
-                continue
-            draft.drop_node(name)
-            draft.shards = {key: each for key, each in draft.shards.items() if each.master != name}
+    def add_reports(self, draft: TopologyDraft, follower: CatalogFollower) -> None:
+        """Add what other nodes have reported, which saves them a proposal each."""
+        reports = follower.list_reports(self._machine.now)
+        # Of two new shards with the same slot, the greater config epoch gets it, as in Redis.
+        for report in sorted(reports, key=lambda report: -report.config_epoch):
+            if report.node != self._state.myself.name and report.node not in self.removals:
+                self._enter(draft, report, follower.catalog.epoch + 1)
 
-    def _leads_new_shard(self, node: ClusterNode) -> bool:
-        """Return whether another node is the recorded master of a shard that is not listed."""
-        announcement = self._view.announcements.get(node.name)
-        if announcement is None or not node.is_master or node.shard in self._view.topology.shards:
-            return False
-        publication = announcement.publication
-        return publication.master_epoch != 0 and publication.catalog in ("", self._state.catalog)
+    # Reports.
 
-    def _add_shard(self, draft: TopologyDraft, master: ClusterNode, epoch: int) -> None:
-        """Enter another shard, with the slots that Redis's rules have given to its master."""
-        slots = slot_bits(master.slots) & slot_bits(master.claims or b"")
-        for entry in draft.shards.values():
-            slots &= ~entry.slots
-        master_epoch = self._view.announcements[master.name].publication.master_epoch
-        draft.shards[master.shard] = ShardEntry(master.name, master_epoch, epoch, 0, slots)
-        self._plan_config_epoch(draft, master.shard, master.config_epoch, has_gained=False)
-
-    # Nodes.
+    def report(self) -> NodeReport | None:
+        """Return what the catalog should say about this node, or None if it says that already."""
+        machine = self._machine
+        myself = machine.myself
+        topology = self._view.topology
+        entry = self._describe_myself()
+        is_leader = machine.shard.is_serving and myself.is_master
+        master_epoch = machine.shard.driver.master_epoch() if is_leader else 0
+        shard = topology.shards.get(myself.shard)
+        is_promoted = master_epoch > (0 if shard is None else shard.master_epoch)
+        known = topology.nodes.get(myself.name)
+        if entry == known and not is_promoted:
+            return None
+        slots = slot_bits(myself.slots) & ~self._find_contested() if shard is None else 0
+        return NodeReport(
+            myself.name,
+            format_node(entry),
+            "" if known is None else format_node(known),
+            master_epoch,
+            myself.config_epoch,
+            format_slots(slots),
+            self.is_invited,
+        )
 
     def _describe_myself(self) -> NodeEntry:
         myself = self._state.myself
-        known = self._view.topology.nodes.get(myself.name)
+        topology = self._view.topology
+        known = topology.nodes.get(myself.name)
         master = "" if myself.master is None else myself.master.name
-        entry = NodeEntry(*myself.address, myself.hostname, myself.shard, master)
-        if known is not None and not entry.ip:
-            entry = entry._replace(ip=known.ip)
-        return self._keep_master(myself.name, entry, known)
+        offset = self._machine.driver.replication_offset() if master else 0
+        names = (myself.hostname, myself.human_name, myself.client_addresses.text)
+        entry = NodeEntry(*myself.address, *names, myself.shard, master, offset)
+        if known is None:
+            return entry
+        if known.master and master and known.shard == myself.shard in topology.shards:
+            master = known.master  # the shard's entry tells of a failover
+        # A replica's offset matters only once: clients are not told of one without data.
+        return entry._replace(
+            ip=entry.ip or known.ip, master=master, offset=offset and (known.offset or offset)
+        )
 
-    def _describe_other(self, node: ClusterNode) -> NodeEntry | None:
-        """Return the entry that a node should have: None without synchronous replication."""
-        known = self._view.topology.nodes.get(node.name)
-        announcement = self._view.announcements.get(node.name)
-        if not node.flags & SYNC:
-            return None
-        if announcement is None or announcement.publication.catalog not in (
-            "",
-            self._state.catalog,
-        ):
-            return known
-        entry = known or NodeEntry(*node.address, node.hostname, "", "")
-        entry = entry._replace(shard=announcement.shard, master=announcement.master)
-        return self._keep_master(node.name, entry, known)
-
-    def _keep_master(self, name: str, entry: NodeEntry, known: NodeEntry | None) -> NodeEntry:
-        """Leave a replica's entry alone after a failover, which the shard's entry tells of."""
-        is_same_role = known and known.master and entry.master and known.shard == entry.shard
-        if known and is_same_role and entry.shard in self._view.topology.shards:
-            return entry._replace(master=known.master)
-        return entry
-
-    # This master's shard.
-
-    def _plan_shard(self, draft: TopologyDraft, epoch: int) -> None:
-        shard = self._machine.shard
-        myself = self._state.myself
-        name, master_epoch = shard.driver.shard_id(), shard.driver.master_epoch()
-        old = draft.shards.get(name)
-        if old is not None and old.master_epoch > master_epoch:
-            return  # this node has been replaced
-        entry = old or ShardEntry("", 0, 0, 0, 0)
-        is_promoted = (entry.master, entry.master_epoch) != (myself.name, master_epoch)
-        moves = self._machine.slot_moves
-        if is_promoted or any(move.grant_epoch >= entry.fence for move in moves.list_overdue()):
-            entry = entry._replace(master=myself.name, master_epoch=master_epoch, fence=epoch)
-        draft.shards[name] = entry
-        if old is None or (shard.is_registered and not is_promoted):
-            self._plan_slots(draft, name)
-        has_gained = old is not None and draft.shards[name].slots & ~old.slots != 0
-        self._plan_config_epoch(draft, name, myself.config_epoch, has_gained=has_gained)
-
-    def _plan_slots(self, draft: TopologyDraft, name: str) -> None:
-        machine = self._machine
-        shard = machine.shard
-        mine, listed = slot_bits(machine.myself.slots), draft.shards[name].slots
-        if unlisted := mine & ~self._view.topology.slots & ~shard.released:
-            draft.assign(unlisted & ~self._find_contested(), name)
-        if listed & ~mine:
-            draft.assign(listed & self._view.find_foreign_slots(), "")
-        for move in machine.slot_moves.list_prepared():
-            if is_grant_valid(move, self._view.topology):
-                draft.assign(move.slots, name)
-        for assignment in shard.assignments:
-            if assignment.node is machine.myself:
-                draft.assign(assignment.slots, name)
-            elif assignment.is_logged:
-                node = assignment.node
-                target = node.shard if node and self._view.lists_shard(node) else ""
-                draft.assign(assignment.slots & listed, target)
+    def _enter(self, draft: TopologyDraft, report: NodeReport, epoch: int) -> None:
+        """Enter a node, and the promotion or the new shard of a recorded master."""
+        entry = parse_node(report.entry)
+        known = self._view.topology.nodes.get(report.node)
+        if entry is None or known != parse_node(report.known):
+            return  # the report is outdated
+        if report.node in draft.removed and not report.is_invited:
+            return
+        old = draft.shards.get(entry.shard)
+        draft.add_node(report.node, entry)
+        if report.master_epoch <= (0 if old is None else old.master_epoch):
+            return
+        shard = ShardEntry(report.node, report.master_epoch, epoch, 0, 0)
+        if old is not None:
+            shard = shard._replace(config_epoch=old.config_epoch, slots=old.slots)
+        else:
+            slots = _read_slots(report.slots)
+            for other in draft.shards.values():
+                slots &= ~other.slots
+            shard = shard._replace(slots=slots)
+        draft.shards[entry.shard] = shard
+        self._plan_config_epoch(draft, entry.shard, report.config_epoch, is_gain=old is not None)
 
     def _find_contested(self) -> int:
         """Return the slots that Redis's rules give to a recorded master of an unlisted shard."""
@@ -251,20 +185,49 @@ class CatalogPlanner:
                     slots |= slot_bits(node.claims or b"")
         return slots
 
+    # This master's shard.
+
+    def _plan_shard(self, draft: TopologyDraft, entry: ShardEntry, epoch: int) -> None:
+        machine = self._machine
+        shard = machine.shard
+        name = shard.driver.shard_id()
+        if any(move.grant_epoch >= entry.fence for move in machine.slot_moves.list_overdue()):
+            draft.shards[name] = entry._replace(fence=epoch)
+        mine = slot_bits(machine.myself.slots)
+        if unlisted := mine & ~self._view.topology.slots & ~shard.released:
+            draft.assign(unlisted & ~self._find_contested(), name)
+        if entry.slots & ~mine:
+            draft.assign(entry.slots & self._view.find_foreign_slots(), "")
+        for move in machine.slot_moves.list_prepared():
+            if is_grant_valid(move, self._view.topology):
+                draft.assign(move.slots, name)
+        for assignment in shard.assignments:
+            node = assignment.node
+            if node is machine.myself:
+                draft.assign(assignment.slots, name)
+            elif assignment.is_logged:
+                target = node.shard if node and self._view.lists_shard(node) else ""
+                draft.assign(assignment.slots & entry.slots, target)
+        is_gain = draft.shards[name].slots & ~entry.slots != 0
+        self._plan_config_epoch(draft, name, machine.myself.config_epoch, is_gain=is_gain)
+
     def _plan_config_epoch(
-        self, draft: TopologyDraft, name: str, announced: int, *, has_gained: bool
+        self, draft: TopologyDraft, name: str, announced: int, *, is_gain: bool
     ) -> None:
-        """Give the shard a config epoch of its own, and the greatest one if it gains slots."""
+        """Give a shard a config epoch of its own. With ``is_gain``, it must outrank all others."""
         entry = draft.shards[name]
         epoch = max(entry.config_epoch, announced)
-        if epoch == entry.config_epoch and epoch and not has_gained:
+        if epoch == entry.config_epoch and epoch and not is_gain:
             return
         used = {each.config_epoch for key, each in draft.shards.items() if key != name}
-        if has_gained or not epoch or epoch in used:
+        is_greatest = epoch > max(entry.config_epoch, *used, 0) and epoch >= self._state.max_epoch
+        if not epoch or epoch in used or (is_gain and not is_greatest):
             epoch = max(epoch, self._state.max_epoch, *used) + 1
         draft.shards[name] = entry._replace(config_epoch=epoch)
 
 
-def _find_first(slots: int) -> int:
-    """Return the lowest of some slots, or a greater number than any slot's."""
-    return (slots & -slots).bit_length() - 1 if slots else SLOTS
+def _read_slots(text: str) -> int:
+    try:
+        return parse_slots(text)
+    except ValueError:
+        return 0

@@ -128,9 +128,11 @@ class CatalogView:
         """Note a node's ping. A promotion counts at once, before the catalog has it."""
         old = self.announcements.get(node.name)
         self.announcements[node.name] = announcement
-        self._is_stale |= old is None or old[1:] != announcement[1:]
+        self._is_stale |= old is not None and old[1:] != announcement[1:]
         epoch = announcement.publication.master_epoch
-        if epoch > self._promotions.get(announcement.shard, (0, ""))[0]:
+        entry = self.topology.shards.get(announcement.shard)
+        known = self._promotions.get(announcement.shard, (0, ""))[0]
+        if entry is not None and epoch > max(known, entry.master_epoch):
             self._promotions[announcement.shard] = (epoch, node.name)
             self._is_stale = True
 
@@ -139,16 +141,18 @@ class CatalogView:
         topology = self.topology
         changed = topology.apply(changes)
         names = [name for kind, name in changed if kind in (NODE, REMOVED)]
-        others = [name for name in names if name != self._state.myself.name]
+        others = dict.fromkeys(name for name in names if name != self._state.myself.name)
         for name in others:
             if name in topology.nodes:
                 self._update_node(name, topology.nodes[name])
             elif name in topology.removed:
                 self._remove_node(name)
-        for name in others:
-            node = self._state.find(name)
-            if node is not None and name in topology.nodes and not self._is_in_contact(node):
-                self._adopt_role(node, topology.nodes[name])
+        shards = {name for _, name in changed if name in topology.shards}
+        for name, entry in topology.nodes.items():
+            node = self._state.find(name) if name in others or entry.shard in shards else None
+            if node is not None and node is not self._state.myself:
+                if not self._is_in_contact(node):
+                    self._adopt_role(node, entry)
         for shard, (epoch, _) in list(self._promotions.items()):
             if shard not in topology.shards or epoch <= topology.shards[shard].master_epoch:
                 del self._promotions[shard]
@@ -172,7 +176,7 @@ class CatalogView:
             if not entry.ip:
                 return
             node = ClusterNode(name, MASTER | NOFAILOVER, machine.now)
-            node.shard, node.hostname = entry.shard, entry.hostname
+            node.shard = entry.shard
             node.move_to(address)
             self._state.forgotten.pop(name, None)
             self._state.add(node)
@@ -180,6 +184,11 @@ class CatalogView:
         elif entry.ip and node.address != address and not (node.link and node.link.open):
             machine.gossip.move(node, address)
         node.flags |= EXTENSIONS | ADDRESSES
+        if not self._is_in_contact(node):
+            node.hostname, node.human_name = entry.hostname, entry.human_name
+            node.offset = node.offset or entry.offset
+            machine.gossip.learn_client_addresses(node, entry.client_addresses)
+            machine.save()
 
     def _remove_node(self, name: str) -> None:
         machine = self._machine
@@ -209,8 +218,6 @@ class CatalogView:
         listed = self.topology.nodes.get(entry.master)
         if node is None or node is self._state.myself or listed is None or listed.shard != shard:
             return
-        if not listed.master and not self._is_in_contact(node):
-            self._adopt_role(node, listed)
         if node.config_epoch < entry.config_epoch:
             node.config_epoch = entry.config_epoch
             self._machine.save()
@@ -256,7 +263,8 @@ class CatalogView:
         machine = self._machine
         state = self._state
         had = slot_bits(head.slots)
-        state.unclaimed &= ~entry.slots
+        if state.unclaimed:
+            state.unclaimed &= ~entry.slots
         if had == entry.slots:
             return
         gained = entry.slots & ~had & ~kept

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine.interest.updates import (
+    CHANNEL,
     EVERYTHING,
     LEASE_MS,
     MAX_ANNOUNCED_BYTES,
@@ -22,6 +23,7 @@ from sentrio.cluster.machine.interest.updates import (
     Update,
     measure,
 )
+from sentrio.node.engine.proxies import HELLO_CHANNEL
 
 if TYPE_CHECKING:
     from sentrio.cluster.machine.machine import Machine
@@ -78,6 +80,11 @@ class Announcer:
     def wants_everything(self) -> bool:
         """Whether this node asks for all messages."""
         return EVERYTHING in self._counts
+
+    @property
+    def has_subscribers(self) -> bool:
+        """Whether any client but a sentinel is subscribed. Sentinels listen where they publish."""
+        return len(self._counts) > ((CHANNEL, HELLO_CHANNEL) in self._counts)
 
     # Links.
 

@@ -632,6 +632,24 @@ class ClusterCommands(ClusterFamily):
     # Epochs, the file.
 
     @GROUP.command(
+        "cluster|catalog",
+        4,
+        "admin stale loading noscript allow_busy",
+        since="8.8.0",
+        complexity="O(1)",
+        summary="Announces an epoch of the cluster's catalog. Used by sentinels.",
+        syntax="id:string epoch:integer",
+        doc_flags=("syscmd",),
+    )
+    def announce_epoch(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Return OK. A node with an older epoch fetches the changes from its own sentinels."""
+        cluster = self._mode
+        cluster.machine.now = cluster.now()
+        cluster.machine.catalog.note_epoch(argv[2].decode("latin-1"), integer(argv[3]))
+        cluster.settle()
+        return OK
+
+    @GROUP.command(
         "cluster|bumpepoch",
         2,
         ADMIN,

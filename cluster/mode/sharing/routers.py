@@ -107,6 +107,7 @@ class RouterRegistry(ClusterFamily):
             host = peer
         entry = self._make((b"[%b]:%d" if b":" in host else b"%b:%d") % (host, port), CONNECTED)
         self._announced[ctx] = entry
+        self._mode.machine.catalog.links.become_hub(self._mode.now())
         self._publish(entry)
         expired = entry.version - (RETENTION_MS * 1000 << NODE_BITS)
         if any(each.version <= expired for each in self._list_entries()):

@@ -45,6 +45,7 @@ from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import NodeLine
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET
 from sentrio.node.protocol.slots import SLOTS
+from sentrio.node.replication.sync.catalog.topology import MAX_MESHED_NODES
 
 JOIN_TIMEOUT_SECONDS: Final = 60.0
 """Seconds that nodes may take to discover each other."""
@@ -52,8 +53,8 @@ CATALOG_TIMEOUT_SECONDS: Final = 15.0
 MEET_INTERVAL_SECONDS: Final = 3.0
 """Seconds after which CLUSTER MEET is sent again."""
 POLL_INTERVAL_SECONDS: Final = 0.1
-MAX_MESHED_NODES: Final = 16
-"""Up to this many nodes with synchronous replication are all introduced to each other at once."""
+STAR_TIMEOUT_SECONDS: Final = 10.0
+"""Seconds without progress after which all nodes of a large cluster meet each other."""
 
 
 async def create(
@@ -102,12 +103,18 @@ async def create(
     display.confirm("Form the cluster?")
     display.step("Assigning slots and epochs")
     await _assign(pool, places, members)
+    # The sentinels' catalog tells the nodes of each other, at a fraction of the handshakes' cost.
+    is_star = len(nodes) > MAX_MESHED_NODES and all(m.sync.takes_part for m in members.values())
+    if is_star:
+        # Roles that are settled before the shards meet need not be announced to all nodes.
+        display.step("Forming the shards")
+        await _make_replicas(pool, places, members, introduces=True)
+        await _await_catalog(pool, nodes[0])
     display.step("Introducing the nodes to each other")
-    await _meet_all(pool, members)
-    display.step("Making replicas")
-    for place in places:
-        if place.master is not None and members[place.address].me.master != ids[place.master]:
-            await replicate(pool, place.address, ids[place.master])
+    await _meet_all(pool, members, is_star=is_star)
+    if not is_star:
+        display.step("Making replicas")
+        await _make_replicas(pool, places, members, introduces=False)
     display.step("Waiting until all nodes agree")
     masters = {ids[place.address] for place in places if place.slots is not None}
     await pool.wait_for(
@@ -264,25 +271,42 @@ async def meet_arguments(member: Member) -> list[Word]:
     return [host, member.address.port, *([] if usual else [bus_port])]
 
 
+async def _make_replicas(
+    pool: NodePool,
+    places: Sequence[Assignment],
+    members: dict[Address, Member],
+    *,
+    introduces: bool,
+) -> None:
+    """Make the replicas of a layout. With ``introduces``, each first meets its master."""
+    pairs = [(place.address, members[place.master]) for place in places if place.master]
+    pairs = [(node, master) for node, master in pairs if members[node].me.master != master.id]
+    for node, master in pairs if introduces else ():
+        await _send(pool, node, "CLUSTER", "MEET", *await meet_arguments(master))
+    for node, master in pairs:
+        await replicate(pool, node, master.id)
+
+
 async def _await_catalog(pool: NodePool, founder: Address) -> None:
     """Wait until the owner of slot 0 has founded the catalog. Its sentinels may not run yet."""
     with trio.move_on_after(CATALOG_TIMEOUT_SECONDS):
-        while not parse_info(await pool.call(founder, "CLUSTER", "INFO")).get("cluster_catalog_id"):
+        while True:
+            if parse_info(await pool.call(founder, "CLUSTER", "INFO")).get("cluster_catalog_id"):
+                return
             await trio.sleep(POLL_INTERVAL_SECONDS)
 
 
-async def _meet_all(pool: NodePool, members: dict[Address, Member]) -> None:
-    """Send CLUSTER MEET until all nodes know each other. Raises Failed."""
+async def _meet_all(pool: NodePool, members: dict[Address, Member], *, is_star: bool) -> None:
+    """Send CLUSTER MEET until all nodes know each other. Raises Failed.
+
+    With ``is_star``, the nodes meet only the first one, unless that leads nowhere.
+    """
     nodes = list(members)
     first = members[nodes[0]]
     ids = [member.id for member in members.values()]
     deadline = trio.current_time() + JOIN_TIMEOUT_SECONDS
     meet_again = 0.0
-    # The sentinels' catalog tells the nodes of each other, at a fraction of the handshakes' cost.
-    is_star = len(nodes) > MAX_MESHED_NODES and all(m.sync.takes_part for m in members.values())
-    if is_star:
-        await _await_catalog(pool, nodes[0])
-    acquaintances = 0
+    acquaintances, progressed_at = 0, 0.0
     while True:
         began = trio.current_time()
         now = await _inspect_all(pool, nodes)
@@ -296,15 +320,15 @@ async def _meet_all(pool: NodePool, members: dict[Address, Member]) -> None:
                 f"ports (such as {first.me.bus_port})."
             )
         before, acquaintances = acquaintances, sum(len(m.view.members()) for m in now.values())
-        if is_star and meet_again and acquaintances > before:
-            meet_again = trio.current_time() + MEET_INTERVAL_SECONDS
+        if acquaintances > before:
+            progressed_at = trio.current_time()
         if trio.current_time() >= meet_again:
-            limit = 1 if is_star and not meet_again else len(nodes)
             meet_again = trio.current_time() + MEET_INTERVAL_SECONDS
+            is_star &= trio.current_time() - progressed_at < STAR_TIMEOUT_SECONDS
             # Gossip alone would take seconds until each node knows all others.
             for position, node in enumerate(nodes):
                 known = now[node].view.members()
-                for other in nodes[: min(position, limit)]:
+                for other in nodes[: min(position, 1) if is_star else position]:
                     if members[other].id not in known:
                         words = await meet_arguments(members[other])
                         await _send(pool, node, "CLUSTER", "MEET", *words)
@@ -428,13 +452,7 @@ async def _join(pool: NodePool, topology: Topology, address: Address, new: Membe
     host = next(iter(topology.members.values()))
     deadline = trio.current_time() + JOIN_TIMEOUT_SECONDS
     meet_again = 0.0
-    # The sentinels' catalog tells the nodes of each other, at a fraction of the handshakes' cost.
-    is_star = len(nodes) > MAX_MESHED_NODES and all(m.sync.takes_part for m in members.values())
-    if is_star:
-        await _await_catalog(pool, nodes[0])
-    acquaintances = 0
     while True:
-        began = trio.current_time()
         now = await pool.inspect(address)
         topology = await pool.survey()
         known = all(new.id in member.view.members() for member in topology.members.values())
@@ -446,11 +464,7 @@ async def _join(pool: NodePool, topology: Topology, address: Address, new: Membe
                 f"{JOIN_TIMEOUT_SECONDS:g} s. Check that the nodes can reach each other's bus "
                 "ports."
             )
-        before, acquaintances = acquaintances, sum(len(m.view.members()) for m in now.values())
-        if is_star and meet_again and acquaintances > before:
-            meet_again = trio.current_time() + MEET_INTERVAL_SECONDS
         if trio.current_time() >= meet_again:
-            limit = 1 if is_star and not meet_again else len(nodes)
             meet_again = trio.current_time() + MEET_INTERVAL_SECONDS
             await _send(pool, address, "CLUSTER", "MEET", *await meet_arguments(host))
         await trio.sleep(POLL_INTERVAL_SECONDS)

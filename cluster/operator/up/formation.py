@@ -20,8 +20,8 @@ RESUME_TIMEOUT_SECONDS: Final = 15.0
 """Seconds to wait until the nodes of a resumed cluster have connected to each other."""
 
 FORMATION_NODE_TIMEOUT_MS: Final = 2000
-"""A short `cluster-node-timeout` that speeds up forming a cluster with asynchronous replication. Its
-nodes gossip changes within half of it, and serve clients only after it has passed.
+"""A short `cluster-node-timeout` that speeds up forming a cluster with asynchronous replication.
+Its nodes gossip changes within half of it, and serve clients only after it has passed.
 """
 
 

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Final
 
 from sentrio.node.replication.sync.catalog.contents import Batch, Catalog
-from sentrio.node.replication.sync.catalog.messages import CatalogRequest
+from sentrio.node.replication.sync.catalog.messages import CatalogRequest, NodeReport
 from sentrio.node.replication.sync.catalog.topology import CatalogTopology
 from sentrio.node.replication.sync.machine.acceptor import cast_vote
 from sentrio.node.replication.sync.machine.codec import decode, encode
 from sentrio.node.replication.sync.machine.messages import Vote
+
+REPORT_VALIDITY_MS: Final = 5_000
 
 
 class CatalogAcceptor:
@@ -23,6 +26,7 @@ class CatalogAcceptor:
         self.catalog = Catalog()
         self.topology = CatalogTopology()
         self._vote: Vote[Batch] = Vote()  # its record is left out
+        self._reports: dict[str, tuple[NodeReport, int]] = {}  # by node, with their arrival
         self._dump = saved  # "": outdated
         if saved:
             vote = decode(Vote[Batch], saved)
@@ -38,6 +42,17 @@ class CatalogAcceptor:
             if vote != self._vote:
                 self._set_vote(vote)
         return replace(self._vote, record=self.catalog.describe(request.known.epoch))
+
+    def exchange_reports(self, request: CatalogRequest, now: int) -> tuple[NodeReport, ...]:
+        """Note a request's report. Return all reports if its node is about to propose."""
+        self._reports.pop(request.node, None)
+        if request.report is not None:
+            self._reports[request.node] = (request.report, now)
+        if request.ballot != self._vote.promised or request.ballot is None or request.proposal:
+            return ()
+        since = now - REPORT_VALIDITY_MS
+        self._reports = {node: each for node, each in self._reports.items() if each[1] > since}
+        return tuple(report for report, _ in self._reports.values())
 
     def dump(self) -> str:
         """Return all that must survive a crash, as one line."""

@@ -8,14 +8,19 @@ from random import Random
 from typing import Final
 
 from sentrio.node.replication.sync.catalog.contents import Batch, Catalog, Changes
-from sentrio.node.replication.sync.catalog.messages import CatalogRequest, CatalogResponse
-from sentrio.node.replication.sync.machine.proposer import Proposer
+from sentrio.node.replication.sync.catalog.messages import (
+    CatalogRequest,
+    CatalogResponse,
+    NodeReport,
+)
+from sentrio.node.replication.sync.machine.proposer import MAX_BACKOFF_MS, Proposer
 from sentrio.node.replication.sync.machine.state import generate_id
 
 RETRY_INTERVAL_MS: Final = 200  # between two polls while a proposal or an epoch is awaited
 FETCH_TIMEOUT_MS: Final = (
-    2_000  # after which an epoch that a node has announced is left to the regular polls
+    2_000  # after which an epoch that was announced is left to the regular polls
 )
+BACKOFF_MS_PER_NODE: Final = 5  # more nodes must wait longer, so that one of them gets through
 RESPONSE_VALIDITY_MS: Final = 2_000
 
 
@@ -25,7 +30,8 @@ class CatalogFollower:
     ``send`` is called with a sentinel's address and a request, which may be lost. The caller calls
     :meth:`advance` after each event, and when ``deadline`` is reached.
 
-    fetch_interval      the shortest time between two requests for epochs that other nodes announce
+    report              is sent with each request
+    contenders          how many nodes may be proposing at the same time
     unanswered_since    when the sentinels were first polled without a majority's answer, or 0
     must_announce       the sentinels have learned an epoch from this node. The caller tells the
                         other nodes, and clears it.
@@ -37,7 +43,8 @@ class CatalogFollower:
         self.id = id
         self.catalog = Catalog()
         self.sentinels: tuple[str, ...] = ()
-        self.fetch_interval = 0
+        self.report: NodeReport | None = None
+        self.contenders = 1
         self.deadline = 0
         self.unanswered_since = 0
         self.must_announce = False
@@ -93,7 +100,7 @@ class CatalogFollower:
         return changes
 
     def note_epoch(self, epoch: int, now: int) -> None:
-        """Fetch the changes up to an epoch that another node has announced.
+        """Fetch the changes up to an epoch that a sentinel or another node has announced.
 
         Only the sentinels' word counts, so a false announcement costs a few requests at most.
         """
@@ -111,22 +118,22 @@ class CatalogFollower:
         assert wanted is None or wanted.since == self.catalog.epoch == wanted.epoch - 1
         proposer = self._proposer
         proposer.sentinels = self.sentinels
+        proposer.backoff = MAX_BACKOFF_MS + self.contenders * BACKOFF_MS_PER_NODE
+        retry = RETRY_INTERVAL_MS + self.contenders * BACKOFF_MS_PER_NODE
         is_new = proposer.advance(wanted, lambda _: True, now)
         is_behind = self.catalog.epoch < self._announced_epoch and now < self._announced_until
         due = self._polled_at + interval
         if proposer.ballot is not None or self._is_unannounced:
-            due = min(due, self._polled_at + RETRY_INTERVAL_MS)
+            due = min(due, self._polled_at + retry)
         elif is_behind and not self._must_fetch:
-            retry = RETRY_INTERVAL_MS + self.fetch_interval
             due = min(due, max(self._polled_at, self._fetched_at) + retry)
         if is_new or now >= due:
             self._poll(now)
             is_waiting = is_behind or proposer.ballot is not None or self._is_unannounced
-            due = now + min(interval, RETRY_INTERVAL_MS if is_waiting else interval)
+            due = now + min(interval, retry if is_waiting else interval)
         elif is_behind and self._must_fetch:
-            if now >= self._fetched_at + self.fetch_interval:
-                self._fetch(now)
-            due = min(due, self._fetched_at + (self.fetch_interval or RETRY_INTERVAL_MS))
+            self._fetch(now)
+            due = min(due, now + retry)
         self.deadline = min(due, proposer.retry_at) if proposer.retry_at > now else due
 
     def _poll(self, now: int) -> None:
@@ -146,7 +153,9 @@ class CatalogFollower:
     def _request(self, sentinel: str) -> None:
         catalog, proposer = self.catalog, self._proposer
         known = catalog.describe(self._lagging.get(sentinel, catalog.epoch))
-        request = CatalogRequest(self.id, self._node, known, proposer.ballot, proposer.proposal)
+        request = CatalogRequest(
+            self.id, self._node, known, proposer.ballot, proposer.proposal, self.report
+        )
         self._send(sentinel, request)
 
     def _make_proposer(self) -> Proposer[Batch, CatalogResponse]:
@@ -168,6 +177,11 @@ class CatalogFollower:
             return None
         counts = Counter(name for response in responses for name in response.down)
         return {name for name, count in counts.items() if 2 * count > voters}
+
+    def list_reports(self, now: int) -> list[NodeReport]:
+        """Return the reports in the voters' last responses, one for each node."""
+        responses = self._list_voters(now - RESPONSE_VALIDITY_MS).values()
+        return list({each.node: each for r in responses for each in r.reports}.values())
 
     def is_lost(self, now: int) -> bool:
         """Return whether all configured sentinels have answered, and are no majority of voters."""

@@ -12,6 +12,26 @@ from sentrio.node.replication.sync.machine.messages import Ballot, Vote
 
 
 @dataclass(frozen=True, slots=True)
+class NodeReport:
+    """What a node wants the catalog to say about it. Any node may propose that for it.
+
+    entry           the value of its entry
+    known           the value that this replaces, or ""
+    master_epoch    the epoch of its shard's record in which it was promoted, or 0
+    slots           as ``0-5,7-7``; those of its shard, if the catalog does not list that
+    is_invited      it may enter the catalog even if it was removed
+    """
+
+    node: str
+    entry: str
+    known: str
+    master_epoch: int
+    config_epoch: int
+    slots: str
+    is_invited: bool
+
+
+@dataclass(frozen=True, slots=True)
 class CatalogRequest:
     """A node's request.
 
@@ -27,6 +47,7 @@ class CatalogRequest:
     known: Batch
     ballot: Ballot | None = None
     proposal: Batch | None = None
+    report: NodeReport | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,9 +57,11 @@ class CatalogResponse:
     voter       its ID, which it loses together with its votes
     vote        its ``record`` ends at the sentinel's epoch, and has the changes that the node lacks
     down        the IDs of the nodes that the sentinel considers down
+    reports     the recent ones of all nodes, with a promise
     """
 
     catalog: str
     voter: str
     vote: Vote[Batch]
     down: tuple[str, ...] = ()
+    reports: tuple[NodeReport, ...] = ()

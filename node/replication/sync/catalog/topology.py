@@ -26,12 +26,17 @@ NODE: Final = "node"
 SHARD: Final = "shard"
 FAILED: Final = "failed"
 REMOVED: Final = "removed"
+MAX_MESHED_NODES: Final = 16
+"""Up to this many nodes all have links to each other. In a larger cluster, few do."""
 MAX_REMOVED_NODES: Final = 200  # beyond that, the oldest are dropped
 
 _ID: Final = "[0-9A-Za-z]{40}"
 _HOST: Final = r"[\w.:%-]*"
 _KEY: Final = re.compile(rf"(\w+)/({_ID})", re.ASCII)
-_NODE: Final = re.compile(rf"({_HOST}) (\d+) (\d+) (\d+) ({_HOST}) ({_ID}) ({_ID}|)", re.ASCII)
+_PORT: Final = r"(\d{1,5})"
+_NODE: Final = re.compile(
+    rf"({_HOST}) {_PORT} {_PORT} {_PORT} (\S*) (\S*) (\S*) ({_ID}) ({_ID}|) (\d{{1,18}})", re.ASCII
+)
 _SHARD: Final = re.compile(rf"({_ID}) (\d{{1,18}}) (\d{{1,18}}) (\d{{1,18}}) (\S*)", re.ASCII)
 
 
@@ -40,6 +45,7 @@ class NodeEntry(NamedTuple):
 
     ``ip`` is "" until another node has connected to the node. ``master`` is the ID of a replica's
     master at the time of writing (see :meth:`CatalogTopology.find_master`), and "" for a master.
+    ``offset`` is one that a replica has had, and 0 until it has its master's data.
     """
 
     ip: str
@@ -47,8 +53,11 @@ class NodeEntry(NamedTuple):
     bus_port: int
     tls_port: int
     hostname: str
+    human_name: str
+    client_addresses: str
     shard: str
     master: str
+    offset: int
 
 
 class ShardEntry(NamedTuple):
@@ -96,7 +105,7 @@ class CatalogTopology:
     def _set(self, kind: str, name: str, value: str | None) -> None:
         if kind == NODE:
             self.nodes.pop(name, None)
-            if node := _parse_node(value or ""):
+            if node := parse_node(value or ""):
                 self.nodes[name] = node
         elif kind == SHARD:
             self.shards.pop(name, None)
@@ -167,7 +176,7 @@ class TopologyDraft:
         changes: Changes = {}
         for name in _find_differences(base.nodes, self.nodes):
             node = self.nodes.get(name)
-            changes[f"{NODE}/{name}"] = node and " ".join(map(str, node))
+            changes[f"{NODE}/{name}"] = node and format_node(node)
         for name in _find_differences(base.shards, shards):
             shard = shards.get(name)
             changes[f"{SHARD}/{name}"] = shard and _format_shard(shard)
@@ -183,12 +192,20 @@ def _find_differences(old: Mapping[str, object], new: Mapping[str, object]) -> l
     return deleted + [name for name, entry in new.items() if name not in old or old[name] != entry]
 
 
-def _parse_node(text: str) -> NodeEntry | None:
+def format_node(node: NodeEntry) -> str:
+    """Return the value of a node's entry."""
+    return " ".join(map(str, node))
+
+
+def parse_node(text: str) -> NodeEntry | None:
+    """Return the entry that a value describes, or None if it is malformed."""
     found = _NODE.fullmatch(text)
-    if found is None or any(len(port) > 5 or int(port) > MAX_PORT for port in found.group(2, 3, 4)):
+    if found is None or "," in found[5] + found[6]:
         return None
-    ip, port, bus_port, tls_port, *rest = found.groups()
-    return NodeEntry(ip, int(port), int(bus_port), int(tls_port), *rest)
+    ip, port, bus_port, tls_port, hostname, name, addresses, shard, master, offset = found.groups()
+    ports = int(port), int(bus_port), int(tls_port)
+    entry = NodeEntry(ip, *ports, hostname, name, addresses, shard, master, int(offset))
+    return entry if max(ports) <= MAX_PORT else None
 
 
 def _format_shard(shard: ShardEntry) -> str:

@@ -52,6 +52,7 @@ class Proposer(Generic[D, R]):
         self.own: D | None = None
         # An operator lets the configured sentinels decide, if all agree, though they are no voters.
         self.is_forced = False
+        self.backoff = MAX_BACKOFF_MS
         self.retry_at = 0  # no new ballot before this time
         self._run = run
         self._random = random
@@ -73,7 +74,7 @@ class Proposer(Generic[D, R]):
             self._round = max(self._round, vote.promised.round)
             if self.ballot is not None and vote.promised > self.ballot:
                 self.ballot = self.proposal = None
-                limit = MAX_BACKOFF_MS << min(self._defeats, MAX_BACKOFF_DOUBLINGS)
+                limit = self.backoff << min(self._defeats, MAX_BACKOFF_DOUBLINGS)
                 self.retry_at = now + self._random.randrange(limit)
                 self._defeats += 1
         return None
