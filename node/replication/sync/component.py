@@ -49,6 +49,8 @@ REMOVAL_TIMEOUT_MS: Final = 2_000
 """How long replies wait beyond ``sync-replica-timeout``, for the sentinels to record a removal."""
 MAX_REVIEW_INTERVAL_SECONDS: Final = 0.2
 """While replies wait, whatever ``hz`` is. The machine takes long gaps for stalls of the process."""
+LONG_WRITE_MS: Final = 250
+"""More time in commands than fits between two ticks of a busy master, unless one request is long."""
 STALLED: Final = (
     "a replica in its in-sync set is silent, and no majority of sync-sentinels records its "
     "removal, or the append-only file cannot be synced."
@@ -115,6 +117,9 @@ class SyncReplication(Component):
         self._state_since = 0
         self._logged_reason = ""  # why this master refuses requests, as last logged
         self._taken_over_at = 0
+        # The time spent in commands, and the offset of the last write, at the last event.
+        self._spent_ns = 0
+        self._written = 0
         # Requests that are executed again once a promotion has succeeded, with their arguments.
         self._awaiting_promotion: dict[Wait, list[bytes]] = {}
         # In a cluster: the shard's ID, this node's address, and whether it has or imports slots.
@@ -384,7 +389,18 @@ class SyncReplication(Component):
             return
         with self.event():
             self._apply_settings(machine)
+            self._note_long_write(machine)
             machine.tick(self.now())
+
+    def _note_long_write(self, machine: SyncMachine) -> None:
+        """Tell the in-sync set if the writes since the last event will keep the replicas busy."""
+        if self.engine.suspension.is_active:
+            return  # a script's writes are logged at its end
+        spent_ns, written = self.engine.statistics.spent_ns, self._feed.written
+        duration = (spent_ns - self._spent_ns) // 1_000_000
+        if machine.in_sync is not None and written != self._written and duration >= LONG_WRITE_MS:
+            machine.in_sync.note_long_write(duration, self.now())
+        self._spent_ns, self._written = spent_ns, written
 
     def poll_soon(self) -> None:
         """Ask the sentinels for the record, because another node may have been promoted."""
@@ -462,7 +478,8 @@ class SyncReplication(Component):
             replies.probe()
         replies.release()
         # After a stall of this process, the acknowledgements may not have been read yet.
-        if now - machine.resumed_at > machine.settings.replica_timeout:
+        is_running = now - machine.resumed_at > machine.settings.replica_timeout
+        if is_running and now - in_sync.replaying_until > machine.settings.replica_timeout:
             timeout = machine.settings.replica_timeout + REMOVAL_TIMEOUT_MS
             if replies.fail_older(now - timeout) and not self._stalled_at:
                 self._stalled_at = now

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from sentrio.node.replication.sync.machine.commit import CommitPoint, Progress
+from sentrio.node.replication.sync.machine.probation import Probation
 from sentrio.node.replication.sync.machine.record import Member, Record
 
 RECONNECT_TIMEOUT_MS: Final = 100
@@ -18,6 +19,10 @@ MAX_USUAL_DELAY_MS: Final = 200
 
 The polls make them check whether the master can be reached, before it asks for a removal.
 """
+MIN_DELAY_DIVISOR: Final = 5
+"""A member's delay counts towards a probation once it exceeds the timeout divided by this."""
+REPLAY_FACTOR: Final = 2
+"""How many times as long as its master a replica may take to execute a long write."""
 
 
 class InSyncSet:
@@ -33,6 +38,8 @@ class InSyncSet:
         self.commit = CommitPoint()
         self.proposed: Record | None = None  # a change that may be decided at any time
         self.replicas = {m.run: Progress(m, offset, now) for m in record.members[1:]}  # by run
+        self.replaying_until = 0  # until then, the replicas may be executing a long write
+        self._probations: dict[str, Probation] = {}  # by node, so that they outlast connections
         self._reviewed_at = now
 
     def is_listed(self, run: str) -> bool:
@@ -81,28 +88,66 @@ class InSyncSet:
 
     # Reviews.
 
-    def review(self, offset: int, timeout: int, since: int, now: int) -> None:
+    def note_long_write(self, duration: int, now: int) -> None:
+        """Note that the master has just spent so many milliseconds on changes of the data."""
+        self.replaying_until = max(self.replaying_until, now + REPLAY_FACTOR * duration)
+
+    def review(self, offset: int, timeout: int, needed: int, since: int, now: int) -> None:
         """Find out which replicas lag, and which have caught up.
 
-        ``offset`` is the master's. A replica may take ``timeout`` to acknowledge. Delays before
-        ``since`` do not count, because the master itself was not running.
+        ``offset`` is the master's. A replica may take ``timeout`` to acknowledge. The master
+        refuses writes with fewer than ``needed`` replicas. Delays before ``since`` do not count,
+        because the master itself was not running.
         """
+        elapsed = now - max(self._reviewed_at, since)
         self._reviewed_at = now
-        for run, progress in list(self.replicas.items()):
+        for progress in self.replicas.values():
             if progress.has_replied:
                 progress.has_replied = False
                 progress.heard_at = now
-            if self._has_reached_target(progress, now):
+        punctual = [each for each in self.replicas.values() if self._has_reached_target(each, now)]
+        for run, progress in list(self.replicas.items()):
+            others = [
+                each
+                for each in self.replicas.values()
+                if each is not progress and each.is_required and not each.is_lagging
+            ]
+            is_needed = len(others) < needed
+            if progress in punctual:
                 self._advance_target(progress, offset, now)
             elif progress.lost_at:
                 progress.is_lagging |= now - max(progress.lost_at, since) >= RECONNECT_TIMEOUT_MS
             else:
-                progress.is_lagging |= now - max(progress.target_at, since) > timeout
+                # A replica that replays a long write is removed only if that ends the wait.
+                excused = max(since, self.replaying_until if is_needed else 0)
+                is_outlier = any(each in punctual for each in others)
+                self._note_delay(progress, elapsed if is_outlier else 0, timeout, excused, now)
+            probation = self._probations.get(progress.member.node)
+            if probation is not None and not is_needed:
+                progress.is_lagging |= probation.is_running(
+                    timeout, now, is_only_replica=not others
+                )
             if not self.is_listed(run):
                 if not progress.is_connected:
                     del self.replicas[run]
                 elif progress.is_lagging or not progress.is_eligible:
                     progress.join_offset = -1
+
+    def _note_delay(
+        self, progress: Progress, elapsed: int, timeout: int, since: int, now: int
+    ) -> None:
+        """Judge a replica that is late. It has been slower than the others for ``elapsed`` more."""
+        if progress.is_lagging:
+            return
+        delay = now - max(progress.target_at, since)
+        progress.is_lagging = delay > timeout
+        is_at_fault = progress.is_connected and progress.target_at > self.replaying_until
+        if is_at_fault and progress.is_required and progress.is_eligible:
+            probation = self._probations.setdefault(progress.member.node, Probation())
+            if progress.is_lagging:
+                probation.strike(timeout, now)
+            elif delay > timeout // MIN_DELAY_DIVISOR:
+                probation.add_delay(elapsed, timeout, now)
 
     def _has_reached_target(self, progress: Progress, now: int) -> bool:
         return (

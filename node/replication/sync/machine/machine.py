@@ -208,8 +208,10 @@ class SyncMachine:
         """Whether this master can keep a write on two nodes or on a disk, and on enough nodes."""
         if self.in_sync is None:
             return False
-        replicas = len(self.in_sync.record.members) - 1
-        return replicas >= self.settings.min_replicas and (replicas > 0 or self.settings.has_aof)
+        return len(self.in_sync.record.members) - 1 >= self._count_needed_replicas()
+
+    def _count_needed_replicas(self) -> int:
+        return max(self.settings.min_replicas, 0 if self.settings.has_aof else 1)
 
     def may_serve_async(self, replica: Member) -> bool:
         """Return whether to send data to a replica of this shard, while ``in_sync`` is None.
@@ -544,8 +546,8 @@ class SyncMachine:
         in_sync = self.in_sync
         if in_sync is not None:
             self._update_commit(in_sync)
-            timeout = self.settings.replica_timeout
-            in_sync.review(self._driver.written(), timeout, self.resumed_at, now)
+            timeout, needed = self.settings.replica_timeout, self._count_needed_replicas()
+            in_sync.review(self._driver.written(), timeout, needed, self.resumed_at, now)
             self._update_commit(in_sync)
         if self.request is not None and proposer.own is None and self._is_futile(self.request):
             self.request = None

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.simulation.in_sync.storage import EVERY_SECOND, NO_AOF, Disk
 from tests.unit.replication.sync.scenario import SENTINELS, Scenario
 
@@ -205,3 +207,77 @@ def test_a_restarted_member_does_not_take_the_data_of_another_replica() -> None:
     shard["a"].lose_link()
     assert shard.run(4) == ["record a"]
     assert len(shard["a"].data) == 1
+
+
+# Sick replicas.
+
+
+def count_stalled_ticks(shard: Scenario, pause_ticks: int, run_ticks: int) -> int:
+    """Let c pause and run in turns for a minute. Count the tenths of a second without a reply."""
+    stalled = 0
+    for tick in range(600):
+        if tick % (pause_ticks + run_ticks) < pause_ticks:
+            shard["c"].is_paused = True
+        else:
+            shard["c"].resume()
+        shard.write("a")
+        stalled += not any("acknowledges" in line for line in shard.run(0.1))
+    return stalled
+
+
+@pytest.mark.parametrize(("pause_ticks", "run_ticks"), [(16, 4), (12, 30), (8, 2), (5, 2)])
+def test_a_replica_that_pauses_again_and_again_rarely_stops_the_shard(
+    pause_ticks: int, run_ticks: int
+) -> None:
+    shard = Scenario.start_in_sync("abc")
+    assert count_stalled_ticks(shard, pause_ticks, run_ticks) <= 60
+    shard["c"].resume()
+    assert shard.run(31)[-1] == "record a,b,c"
+
+
+def test_a_replica_on_probation_joins_as_soon_as_writes_need_it() -> None:
+    shard = Scenario.start_in_sync("abc", NO_AOF)
+    count_stalled_ticks(shard, 16, 4)
+    shard["b"].kill()
+    assert shard.run(1)[-1] == "record a,c"
+
+
+def pause_until_removed(shard: Scenario) -> None:
+    shard["b"].is_paused = True
+    shard.write("a")
+    assert shard.run(1.5)[0] == "record a"
+    shard["b"].resume()
+
+
+def test_the_probation_of_the_only_replica_is_short_and_is_forgotten() -> None:
+    shard = Scenario.start_in_sync("ab")
+    for seconds in (0, 9, 9):
+        pause_until_removed(shard)
+        assert shard.run(seconds) == []
+        assert shard.run(2) == ["record a,b"]
+    shard.run(120)
+    pause_until_removed(shard)
+    assert shard.run(1) == ["record a,b"]
+
+
+def replay_long_write(shard: Scenario, seconds: float) -> list[str]:
+    """Let b take as long for a write as its master has. Return what happens until it has ended."""
+    in_sync = shard["a"].machine.in_sync
+    assert in_sync is not None
+    shard["b"].is_paused = True
+    in_sync.note_long_write(int(seconds * 1000), shard["a"].now())
+    shard.write("a")
+    lines = shard.run(seconds)
+    shard["b"].resume()
+    return lines + shard.run(1)
+
+
+def test_replaying_a_long_write_earns_no_probation() -> None:
+    shard = Scenario.start_in_sync("ab")
+    for offset in (1, 2, 3):
+        assert replay_long_write(shard, 2) == ["record a", f"a acknowledges {offset}", "record a,b"]
+
+
+def test_a_replica_that_writes_need_may_replay_a_long_write() -> None:
+    shard = Scenario.start_in_sync("ab", NO_AOF)
+    assert replay_long_write(shard, 2) == ["a acknowledges 1"]

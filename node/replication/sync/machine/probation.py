@@ -1,0 +1,60 @@
+"""Keeps a replica out of the in-sync set for a while if it delays replies again and again.
+
+Every delay by a member stops the whole shard. A replica that has caught up may pause again a moment
+later, so the master waits longer after each *strike* before it admits the replica again.
+
+Durations are multiples of ``sync-replica-timeout``, which is about what one strike costs. So the
+share of the time that a sick replica can take from its shard does not depend on that setting.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+PROBATION_TIMEOUTS: Final = (0, 10, 30)  # after the first strike, the second, and any later one
+MAX_LONE_PROBATION_TIMEOUTS: Final = 10  # while the master has no other replica to replace it
+MEMORY_TIMEOUTS: Final = 120  # without a strike, after which the earlier ones are forgotten
+DELAY_ALLOWANCE: Final = 0.05  # the share of the time for which a member may delay replies
+
+
+class Probation:
+    """The recent delays of one replica. Times are milliseconds.
+
+    >>> probation = Probation()
+    >>> probation.strike(timeout=1000, now=5_000)
+    >>> probation.is_running(1000, 5_000, is_only_replica=False)
+    False
+    >>> probation.strike(timeout=1000, now=7_000)
+    >>> [probation.is_running(1000, now, is_only_replica=False) for now in (16_999, 17_000)]
+    [True, False]
+    """
+
+    def __init__(self) -> None:
+        self._strikes = 0
+        self._struck_at = 0
+        self._delay = 0.0  # the sum of its short delays beyond the allowance, as of `_delayed_at`
+        self._delayed_at = 0
+
+    def strike(self, timeout: int, now: int) -> None:
+        """Record that the replica has delayed replies for ``timeout``."""
+        if now - self._struck_at > MEMORY_TIMEOUTS * timeout:
+            self._strikes = 0
+        self._strikes = min(self._strikes + 1, len(PROBATION_TIMEOUTS))
+        self._struck_at = now
+
+    def add_delay(self, delay: int, timeout: int, now: int) -> None:
+        """Record a delay that is too short for a strike. Enough of them begin a probation."""
+        allowance = (now - self._delayed_at) * DELAY_ALLOWANCE
+        self._delay = max(0.0, self._delay - allowance) + delay
+        self._delayed_at = now
+        if self._delay > timeout:
+            self._delay = timeout
+            self.strike(timeout, now)
+            self._strikes = max(self._strikes, 2)  # the first strike is free only for one delay
+
+    def is_running(self, timeout: int, now: int, *, is_only_replica: bool) -> bool:
+        """Return whether the replica is to stay out of the in-sync set."""
+        timeouts = PROBATION_TIMEOUTS[self._strikes - 1] if self._strikes else 0
+        if is_only_replica:
+            timeouts = min(timeouts, MAX_LONE_PROBATION_TIMEOUTS)
+        return now - self._struck_at < timeouts * timeout
