@@ -212,12 +212,11 @@ class ClusterMonitor:
     def advance_takeovers(self, cluster: MonitoredCluster) -> None:
         """Advance the takeovers in progress, after a node has sent its view."""
         machine = self._machine
-        if machine.tilt:
-            return
         for shard in cluster.registry.shards.values():
             master = machine.state.masters.get(shard.name)
             if master is not None and master.has(FAILOVER_IN_PROGRESS):
-                machine.failover.takeovers.advance(master)
+                if not machine.is_tilted(master):
+                    machine.failover.takeovers.advance(master)
 
     def switched(self, master: Master) -> None:
         """Set the node IDs of a shard's master and replicas after its address has changed."""

@@ -63,7 +63,7 @@ class DownDetector:
         machine = self._machine
         now = machine.now
         if self._is_down(instance):
-            if not instance.has(S_DOWN) and not machine.stalled:
+            if not instance.has(S_DOWN) and not self._is_in_doubt(instance):
                 instance.flags |= S_DOWN
                 instance.s_down_since = now
                 machine.emit_event("warning", "+sdown", instance)
@@ -72,6 +72,19 @@ class DownDetector:
         elif instance.has(S_DOWN):
             machine.emit_event("warning", "-sdown", instance)
             instance.flags &= ~(S_DOWN | SCRIPT_KILL_SENT)
+
+    def _is_in_doubt(self, instance: Instance) -> bool:
+        """Return whether an instance may only seem silent, because this process has not run."""
+        is_discounted = isinstance(instance, Master) and has_in_sync_set(instance)
+        return self._machine.stalled and not is_discounted
+
+    def discount_stall(self, duration: int) -> None:
+        """Shorten the silence of servers with an in-sync set by a time in which none was heard."""
+        machine = self._machine
+        for master in filter(has_in_sync_set, machine.state.masters.values()):
+            for server in (master, *master.replicas.values()):
+                if server.link.ping_sent and not server.has(S_DOWN):
+                    server.link.ping_sent = min(machine.now, server.link.ping_sent + duration)
 
     def _is_down(self, instance: Instance) -> bool:
         machine = self._machine

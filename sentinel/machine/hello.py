@@ -249,7 +249,7 @@ class Hellos:
         address = master.current_address
         if hello.master_port == address.port and machine.is_host(address, hello.master_host):
             return
-        if machine.tilt or self._state.my_id < hello.run_id:
+        if machine.is_tilted(master) or self._state.my_id < hello.run_id:
             return
         machine.learn_epoch(master, self._state.current_epoch + 1)
         master.config_epoch = self._state.current_epoch

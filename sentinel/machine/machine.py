@@ -15,7 +15,9 @@ Two rules hold throughout:
    never votes twice in an epoch, and never forgets an epoch that it has announced.
 2. A sentinel starts nothing while its measurement of time may be wrong. After the process was
    suspended, or the clock jumped, every instance would seem to be down. The machine then enters
-   TILT: it keeps monitoring, but does not act on what it finds.
+   TILT: it keeps monitoring, but does not act on what it finds. Masters with an in-sync set are
+   exempt, since a mistaken promotion loses nothing. The time for which this process did not run
+   just does not count as their silence.
 
 The parts:
 
@@ -56,6 +58,7 @@ from sentrio.sentinel.machine.failure import DownDetector
 from sentrio.sentinel.machine.handover import can_hand_over
 from sentrio.sentinel.machine.hello import Hellos
 from sentrio.sentinel.machine.identity import Identities
+from sentrio.sentinel.machine.in_sync import has_in_sync_set
 from sentrio.sentinel.machine.links import HELLO_CHANNEL, Links
 from sentrio.sentinel.machine.master_switch import MasterSwitch
 from sentrio.sentinel.machine.monitoring import Monitoring
@@ -287,7 +290,7 @@ class SentinelMachine:
             for instance in list(master.instances()):
                 self.links.maintain(instance)
                 self.monitoring.send_periodic(instance)
-                if not self.tilt:
+                if not self.is_tilted(master):
                     self.links.drop_unresponsive(instance)
                     self.failures.check_subjectively_down(instance)
             self._advance(master)
@@ -326,7 +329,8 @@ class SentinelMachine:
         Every event calls this first, not only ticks, since any event may be the first one after the
         process was suspended.
         """
-        passed = now - self._ticked
+        passed, gap = now - self._ticked, now - self.now
+        is_late = 0 < self.deadline < now - STALL_THRESHOLD_MS
         late = now - max(self._ticked, self.deadline - TICK_MS)
         if self._ticked and (passed < 0 or late > self.timings.tilt_trigger):
             if passed < 0:
@@ -336,8 +340,10 @@ class SentinelMachine:
             self.now = now
             self._tilt()
         self.now = now
-        if 0 < self.deadline < now - STALL_THRESHOLD_MS:
+        if is_late:
             self.stalled = True
+            if gap > STALL_THRESHOLD_MS:
+                self.failures.discount_stall(gap - STALL_THRESHOLD_MS)
         if self.tilt and now - self.tilt_since >= self.timings.tilt_period:
             self.tilt = False
             self.driver.emit_event("warning", "-tilt", None, "#tilt mode exited")
@@ -345,7 +351,7 @@ class SentinelMachine:
     def _advance(self, master: Master) -> None:
         """Take every step that is possible now for a master: SDOWN, ODOWN, election, failover."""
         self.records.advance(master)
-        if self.tilt:
+        if self.is_tilted(master):
             return
         self.failures.check_subjectively_down(master)
         self.failures.check_objectively_down(master)
@@ -359,7 +365,14 @@ class SentinelMachine:
         self._enter(now)
         self._tilt()
 
+    def is_tilted(self, master: Master) -> bool:
+        """Return whether TILT forbids acting on a master and its replicas."""
+        return self.tilt and not has_in_sync_set(master)
+
     def _tilt(self) -> None:
+        masters = self.state.masters.values()
+        if masters and all(map(has_in_sync_set, masters)):
+            return
         self.tilt = True
         self.tilt_since = self.now
         self.driver.emit_event("warning", "+tilt", None, "#tilt mode entered")
@@ -561,7 +574,7 @@ class SentinelMachine:
             self.election.record_candidate(master, run_id)
             self.election.vote(master, epoch, run_id)
         self._advance(master)
-        down = master.has(S_DOWN) and not self.tilt and master.address.is_same(place)
+        down = master.has(S_DOWN) and not self.is_tilted(master) and master.address.is_same(place)
         if run_id == "*":
             return down, "*", 0
         return down, master.leader or "*", master.leader_epoch

@@ -168,13 +168,13 @@ class RecordFollower:
 
     def _switch(self, master: Master, successor: ReplicaInstance) -> None:
         machine = self._machine
-        if successor is master.promoted and not machine.tilt:
+        if successor is master.promoted:
             machine.failover.promoted(master, successor)
         else:
             self._adopt(master, successor)
         for replica in master.replicas.values():
             is_connected = replica.link.commands_open and replica.is_identified
-            if is_connected and not machine.tilt and not machine.roles.follows(replica, master):
+            if is_connected and not machine.roles.follows(replica, master):
                 machine.roles.point(replica)
 
     def _adopt(self, master: Master, successor: ReplicaInstance) -> None:
@@ -198,7 +198,7 @@ class RecordFollower:
     def _repair(self, master: Master) -> None:
         machine = self._machine
         for replica in master.replicas.values():
-            if machine.tilt or not self._is_misdirected(replica):
+            if not self._is_misdirected(replica):
                 replica.misdirected_since = 0
                 continue
             replica.misdirected_since = replica.misdirected_since or machine.now

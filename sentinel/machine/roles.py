@@ -85,7 +85,7 @@ class Roles:
                 instance.conf_changed = machine.now
             event = "+role-change" if role == instance.kind else "-role-change"
             machine.emit_event("verbose", event, instance, f" new reported role is {role}")
-        if machine.tilt or isinstance(instance, Master):
+        if isinstance(instance, Master) or machine.is_tilted(instance.master):
             return
         if instance.master.cluster is None and machine.records.decides_roles(instance.master):
             return

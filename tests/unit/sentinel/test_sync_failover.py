@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import pytest
 
 from sentrio.sentinel.machine.machine import CommandRefused
@@ -368,3 +370,50 @@ def test_no_failover_begins_just_after_a_promotion_has_been_recorded() -> None:
     stage.run(900)
     assert "+try-failover" not in stage.names_of_events()
     stage.run_until("+try-failover", 800)
+
+
+# Pauses and clock steps of this sentinel.
+
+
+def pause(stage: SyncStage) -> None:
+    stage.now += 20_000
+    stage.machine.tick(stage.now)
+
+
+def step_clock(stage: SyncStage) -> None:
+    stage.machine.report_clock_jump(stage.now)
+
+
+@pytest.mark.parametrize("has_async_master", [False, True])
+@pytest.mark.parametrize("disturb", [pause, step_clock])
+def test_tilt_does_not_delay_a_failover(
+    disturb: Callable[[SyncStage], None], has_async_master: bool
+) -> None:
+    stage = SyncStage(1001)
+    if has_async_master:
+        stage.machine.monitor("other", InstanceAddress(IP, 1500), 2, stage.now)
+    disturb(stage)
+    stage.run(100)
+    assert stage.machine.tilt == has_async_master
+    stage.crash_master()
+    assert measure_detection(stage) <= 10
+    assert stage.machine.is_master_down(IP, MASTER, 0, "*", stage.now)[0]
+    stage.win_election()
+    assert stage.take_commands(1001) == PROMOTION
+
+
+def test_a_pause_of_the_sentinel_does_not_count_as_silence() -> None:
+    stage = SyncStage(1001)
+    stage.silent.add(MASTER)
+    stage.run(1500)
+    pause(stage)
+    assert DOWN_AFTER_MS - 1700 < measure_detection(stage) < DOWN_AFTER_MS
+
+
+def test_a_sentinel_that_is_always_late_still_finds_a_silent_master() -> None:
+    stage = SyncStage(1001)
+    stage.silent.add(MASTER)
+    for _ in range(DOWN_AFTER_MS // 100 + 5):
+        stage.now += 1500
+        stage.machine.tick(stage.now)
+    assert stage.master.has(S_DOWN)
