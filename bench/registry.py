@@ -36,6 +36,7 @@ MODULES: Final = PUBLISHED | {
     "replication": "bench.replication",
     "scripts": "bench.scripts",
     "search": "bench.search",
+    "sick-replica": "bench.sick_replica",
     "stalls": "bench.stalls",
     "tls": "bench.tls",
     "tracking": "bench.tracking",

@@ -37,6 +37,11 @@ def max_value(bound: float) -> Target:
     return Target("value", "max", bound)
 
 
+def min_value(bound: float) -> Target:
+    """Return the target `ours >= bound`."""
+    return Target("value", "min", bound)
+
+
 def max_ratio(bound: float) -> Target:
     """Return the target `ours / theirs <= bound`."""
     return Target("ratio", "max", bound)

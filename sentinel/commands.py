@@ -100,6 +100,8 @@ HELP: Final = (
     "    Delete the in-sync set of a shard that no longer exists.",
     "SYNC-SETS",
     "    Return the in-sync sets that this sentinel stores.",
+    "SYNC-STALL <run-id> (EXECUTING|RUNAWAY <stream> <index>)",
+    "    Report that a long request keeps a master from answering. Used by nodes.",
     "SYNC-VOTE <request>",
     "    Vote on the next in-sync set of a shard. Used by nodes.",
 )

@@ -11,12 +11,13 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.config.syntax import decode as decode_text
+from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
 from sentrio.node.replication.sync.machine.codec import decode, encode
-from sentrio.node.replication.sync.machine.messages import VoteRequest
+from sentrio.node.replication.sync.machine.messages import Runaway, VoteRequest
 from sentrio.node.replication.sync.machine.record import Record
 from sentrio.node.replication.sync.machine.state import generate_id
 from sentrio.sentinel.commands import ADMIN, save
@@ -28,7 +29,7 @@ GROUP: Final = Group("sentinel")
 
 
 class VoteCommands(Component):
-    """SENTINEL SYNC-VOTE, SYNC-SETS and SYNC-FORGET."""
+    """SENTINEL SYNC-VOTE, SYNC-STALL, SYNC-SETS and SYNC-FORGET."""
 
     def __init__(self, driver: SentinelDriver) -> None:
         super().__init__(driver.engine)
@@ -72,7 +73,28 @@ class VoteCommands(Component):
         response = acceptor.handle(request, driver.now(), None if master is None else master.run_id)
         driver.machine.process_vote(request.shard, driver.now(), is_new_client=is_new_client)
         self._save()
-        return encode(response)
+        masters = driver.state.masters.values()
+        runaway = next((each.runaway for each in masters if each.sync_shard == request.shard), None)
+        return encode(replace(response, runaway=runaway))
+
+    @GROUP.command(
+        "sentinel|sync-stall",
+        -4,
+        ADMIN,
+        since="8.0.0",
+        complexity="O(N) where N is the number of masters",
+        summary="Reports that a long request keeps a master from answering. Used by nodes.",
+        syntax="runid <EXECUTING | RUNAWAY request=<stream:integer index:integer>>",
+        doc_flags=("syscmd",),
+    )
+    def stall(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Return OK, even if no monitored master has that run ID."""
+        kind = argv[3].lower()
+        if (kind, len(argv)) not in ((b"executing", 4), (b"runaway", 6)):
+            raise ReplyError(SYNTAX_ERROR)
+        runaway = Runaway(integer(argv[4]), integer(argv[5])) if kind == b"runaway" else None
+        self._driver.machine.note_stall(decode_text(argv[2]), runaway, self._driver.now())
+        return OK
 
     @GROUP.command(
         "sentinel|sync-sets",

@@ -28,10 +28,12 @@ from sentrio.cluster.machine.shard_slots import Succession
 from sentrio.node.acl.selector import COMPLETIONS as COMMAND_NAME
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
-from sentrio.node.engine.recording import NOT_KEPT, RecordedStream
+from sentrio.node.engine.recording import NOT_KEPT, RecordedStream, tag_stream
 from sentrio.node.engine.reply_marks import ACCESS_READ, ACCESS_WRITE
 from sentrio.node.engine.session import GATE_STREAM, Session
 from sentrio.node.keyspace.logged_state import encode_entry
+from sentrio.node.protocol.refusals import RUNAWAY_REQUEST
+from sentrio.node.protocol.resp import encode_error
 
 if TYPE_CHECKING:
     from sentrio.cluster.mode.component import ClusterMode
@@ -234,6 +236,10 @@ class CompletionLog(Component):
             return [UNKNOWN]
         session.marks.next |= ACCESS_WRITE if is_safe and not is_inherited else ACCESS_READ
         floor, replies = found
+        for runaway in sync.stalls.runaways.values():
+            # Without a record, the request has had no effect, and the router would send it again.
+            if runaway.stream == tag_stream(name) and runaway.index >= floor:
+                replies = {runaway.index: encode_error(RUNAWAY_REQUEST)} | replies
         items: list[Reply] = [FOUND, floor]
         for index, wire in replies.items():
             if index >= start:

@@ -29,7 +29,8 @@ class BlockingConnection:
     """A connection for one thread at a time. It opens on first use, and again after it has ended.
 
     ``timeout``, in seconds, limits connecting and each read and write. With ``tls``, the connection
-    is encrypted. With ``decode``, strings in replies are str instead of bytes.
+    is encrypted. With ``decode``, strings in replies are str instead of bytes. ``source`` is the
+    local address to connect from.
 
     If the server cannot be used, all methods close the connection and raise OSError: the socket's
     own error, InvalidReply, or Unreachable if the login fails.
@@ -48,12 +49,14 @@ class BlockingConnection:
         *,
         tls: SSLContext | None = None,
         decode: bool = False,
+        source: str = "",
     ) -> None:
         self.address = address
         self._credentials = credentials
         self._timeout = timeout
         self._tls = tls
         self._decode = decode
+        self._source = (source, 0) if source else None
         self._socket: socket.socket | None = None
         self._reader = ReplyReader(decode=decode)
         self._pending = 0  # requests whose replies have not been read
@@ -97,7 +100,7 @@ class BlockingConnection:
 
     def _open(self) -> None:
         self.close()
-        self._socket = socket.create_connection(self.address, self._timeout)
+        self._socket = socket.create_connection(self.address, self._timeout, self._source)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if self._tls is not None:
             self._socket = self._tls.wrap_socket(self._socket, server_hostname=self.address.host)

@@ -251,6 +251,13 @@ SYNCHRONOUS: Final[list[Directive]] = [
         INT_MAX,
         "How many milliseconds a replica may delay replies before it leaves the in-sync set.",
     ),
+    Integer(
+        "sync-busy-timeout",
+        15000,
+        0,
+        INT_MAX,
+        "For how many milliseconds one request may keep a master busy before it can be replaced.",
+    ),
     Text(
         "sync-state-file",
         "sync-state.json",

@@ -304,6 +304,7 @@ class Engine:
                     if session.stream is None:
                         self._execute_gated(session, command, argv)
                     else:
+                        self.recorder.mark_running(session.stream)
                         self._execute_recorded(session, command, argv)
                     return
         reply = self.call(session, command, argv)

@@ -27,8 +27,8 @@ STAGE_ROUTER_PAUSE: Final = 16  # the requests that a router forwards reach no l
 STAGE_ROUTER_MONITOR: Final = 18
 STAGE_ROUTE: Final = 20
 STAGE_MEMORY: Final = 30
+STAGE_SYNC: Final = 35  # a master that hands over postpones the writes that its disk would refuse
 STAGE_DISK: Final = 40
-STAGE_SYNC: Final = 45
 STAGE_REPLICA: Final = 50
 STAGE_LOADING: Final = 60
 STAGE_BUSY: Final = 62
@@ -50,7 +50,7 @@ class Guards:
         engine.guards.remove(self.guard)  # when it ends
     """
 
-    __slots__ = ("is_active", "ordered", "protective", "_staged", "_last_stage")
+    __slots__ = ("is_active", "ordered", "protective", "on_add", "_staged", "_last_stage")
 
     def __init__(self) -> None:
         self.is_active = False  # true if and only if `ordered` has any guard
@@ -60,10 +60,13 @@ class Guards:
         self._last_stage = -1  # scripts ask for later ones with each call, and usually find none
         # Called before all others, and only for PROTECTED commands such as DEBUG.
         self.protective: list[Guard] = []
+        self.on_add: list[Callable[[int], None]] = []  # called with the stage of each new guard
 
     def add(self, stage: int, guard: Guard) -> None:
         """Call ``guard`` before every command, after the other guards of its stage."""
         self._replace(sorted([*self._staged, (stage, guard)], key=lambda entry: entry[0]))
+        for notify in self.on_add:
+            notify(stage)
 
     def remove(self, guard: Guard) -> None:
         """Stop calling ``guard``, if it is installed."""

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
+from zlib import crc32
 
 from sentrio.node.engine.command import NO_MANDATORY_KEYS, Command
 from sentrio.node.engine.meter import is_oversized
@@ -42,10 +43,16 @@ MINUS: Final = 45
 STREAM_ENDED: Final = Error(b"TRYAGAIN The node's role has changed. Open a new connection")
 
 
+def tag_stream(name: bytes) -> int:
+    """Return the tag of the stream with this name."""
+    return crc32(name) + 1
+
+
 class RecordedStream:
     """The replies on one connection that its router has not acknowledged yet.
 
     - ``name``: by which the shard knows it. Empty if the node does not record it.
+    - ``tag``: a positive number that stands for the name in reports of a stall.
     - ``is_ended``: the node's role has changed since it was opened, so its requests are refused.
     - ``is_read_only``: it is not recorded, because its user could not write when it was opened. If
       the user gains that right, writes are refused, and the router opens another stream.
@@ -56,6 +63,7 @@ class RecordedStream:
     __slots__ = (
         "session",
         "name",
+        "tag",
         "is_ended",
         "is_read_only",
         "floor",
@@ -68,6 +76,7 @@ class RecordedStream:
     def __init__(self, session: Session, name: bytes) -> None:
         self.session = session
         self.name = name
+        self.tag = tag_stream(name)
         self.is_ended = False
         self.is_read_only = False
         self.floor = 0
@@ -164,13 +173,24 @@ class Recorder:
 
     - ``make_entry``: returns the request that logs a stream's new records and its floor.
     - ``joins_requests``: consecutive requests may share an entry.
+    - ``mark``: tells the server's stall watch which request is running.
     """
 
-    __slots__ = ("make_entry", "joins_requests", "_log", "_depth", "_writers", "_is_due", "_joins")
+    __slots__ = (
+        "make_entry",
+        "joins_requests",
+        "mark",
+        "_log",
+        "_depth",
+        "_writers",
+        "_is_due",
+        "_joins",
+    )
 
     def __init__(self, log: CommandLog) -> None:
         self.make_entry: Callable[[RecordedStream], list[bytes]] | None = None
         self.joins_requests = True
+        self.mark: Callable[[int, int], None] = _mark_nothing
         self._log = log
         self._depth = 0
         self._writers: list[RecordedStream] = []  # those that may have written since the release
@@ -181,6 +201,10 @@ class Recorder:
         """Hold the log until the matching :meth:`end`."""
         self._depth += 1
         self._log.is_held = True
+
+    def mark_running(self, stream: RecordedStream) -> None:
+        """Name a stream's next request as the running one, until the outermost :meth:`end`."""
+        self.mark(stream.tag, stream.next_index)
 
     def begin_request(self, command: Command) -> None:
         """Like :meth:`begin`, but first release the log if the command could see it lag."""
@@ -198,6 +222,7 @@ class Recorder:
         """Log what has been held back, unless an outer call of :meth:`begin` continues."""
         self._depth -= 1
         if not self._depth:
+            self.mark(0, 0)
             self._release()
         self._log.is_held = self._depth > 0
 
@@ -261,6 +286,10 @@ class Recorder:
     def _note_writer(self, stream: RecordedStream) -> None:
         if not self._writers or self._writers[-1] is not stream:
             self._writers.append(stream)
+
+
+def _mark_nothing(stream: int, index: int) -> None:
+    return None
 
 
 def _may_join(command: Command) -> bool:

@@ -58,6 +58,7 @@ class Suspension:
         "refusal",
         "is_refusing",
         "is_refusing_sentinels",
+        "sentinel_grace_ns",
         "on_suspend",
         "_deferred",
         "_inside",
@@ -79,6 +80,8 @@ class Suspension:
         self.is_refusing = False
         # A sentinel's PING must not wait behind its INFO for long, or it would replace this server.
         self.is_refusing_sentinels = False
+        # For so long after a handler has begun, a sentinel's PING is answered in any case.
+        self.sentinel_grace_ns = 0
         # Called when a handler is suspended. From then on, :meth:`resume` must be called often.
         self.on_suspend: list[Callable[[], object]] = []
         # The functions to call when the handler has ended, with their arguments, in order.
@@ -197,6 +200,7 @@ class Suspension:
         began = engine.ended_ns
         if session.stream is not None:
             engine.recorder.begin()
+            engine.recorder.mark_running(session.stream)
         outcome = self._enter()
         if session.stream is not None:
             # The deferred calls precede the reply, and must find the changes logged.
@@ -248,7 +252,7 @@ class Suspension:
             # A shutdown waits as long as other requests: the handler will probably end soon.
             if self.is_refusing or command.name != b"shutdown":
                 return None
-        elif self.is_refusing:
+        elif self.is_refusing and not self._is_spared(session, command):
             return self.refusal
         # Sentinels and clients that check the connection would think that the server is down.
         if command.name == b"ping" or session.wake is None:
@@ -257,3 +261,8 @@ class Suspension:
             return self.refusal
         self.engine.blocking.postpone(session, command, argv)
         return NO_REPLY
+
+    def _is_spared(self, session: Session, command: Command) -> bool:
+        if command.name != b"ping" or not SENTINEL_NAME.fullmatch(session.info.name):
+            return False
+        return self.engine.ended_ns - self.began_ns < self.sentinel_grace_ns

@@ -17,7 +17,7 @@ import trio
 from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.command import WRITE
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
-from sentrio.node.engine.guards import STAGE_DISK, STAGE_PAUSE, STAGE_SHUTDOWN
+from sentrio.node.engine.guards import STAGE_PAUSE, STAGE_SHUTDOWN, STAGE_SYNC
 from sentrio.node.engine.proxies import CANCELLED
 from sentrio.node.engine.session import Session
 from sentrio.node.module_api.execution import Begin, Execution
@@ -133,7 +133,7 @@ class Coroutines(Component):
         request = probe, wait.command, wait.argv
         refusal = engine.guards.ask(STAGE_SHUTDOWN, STAGE_SHUTDOWN, *request)
         if refusal is None:
-            refusal = engine.guards.ask(STAGE_DISK, STAGE_PAUSE, *request)
+            refusal = engine.guards.ask(STAGE_SYNC, STAGE_PAUSE, *request)
         if probe.blocked is not None:
             engine.blocking.cancel(probe.blocked)
         return refusal

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from sentrio.node.engine.session import Session
 from sentrio.node.module_api.context import Context
@@ -15,6 +15,8 @@ from sentrio.node.protocol.resp import Reply
 
 if TYPE_CHECKING:
     from sentrio.node.module_api.server import Server
+
+NO_STREAM: Final = -1  # in place of a stream's tag
 
 
 class Binding:
@@ -71,6 +73,12 @@ class Handler:
         options = self._parser.parse(invocation.argv, values)
         function = self._function
         has_failed = True
+        # Unlike the server's own commands, a module's may sleep or wait for the network. That
+        # counts as executing only in a marked request, which a router's already is.
+        session = invocation.session
+        is_unmarked = (session.caller or session).stream is None
+        if is_unmarked:
+            session.engine.recorder.mark(NO_STREAM, 0)
         try:
             result = function(*values) if options is None else function(*values, **options)
             reply = make_reply(result)
@@ -80,6 +88,8 @@ class Handler:
         except BaseException as error:
             raise RuntimeError("A module cannot end the server") from error
         finally:
+            if is_unmarked:
+                session.engine.recorder.mark(0, 0)
             invocation.finish(has_failed)
         return reply
 

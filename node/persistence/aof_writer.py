@@ -97,6 +97,7 @@ class AofWriter:
         "_retry_ns",
         "_syncing_fd",
         "_syncing_to",
+        "_sync_began_ns",
         "_wakeup",
         "_retired",
         "_worker_running",
@@ -156,6 +157,7 @@ class AofWriter:
         self._retry_ns = 0  # earliest retry after a failed write
         self._syncing_fd = -1  # the file that the worker is syncing for the policy; -1: none
         self._syncing_to = LogPosition(0, 0, 0)  # what is durable once that sync succeeds
+        self._sync_began_ns = 0  # when the worker began its current sync; 0: there is none
         self._wakeup = trio.Event()  # set when the worker has something to do
         # Files for the worker to close. A file with a position is synced first, which makes
         # everything up to that position durable.
@@ -180,6 +182,11 @@ class AofWriter:
     def pending_syncs(self) -> int:
         """Syncs that the worker has not finished."""
         return sum(position is not None for _, position in self._retired) + (self._syncing_fd >= 0)
+
+    def measure_sync_ms(self) -> int:
+        """Return for how many milliseconds the worker's current sync has been running, or 0."""
+        began = self._sync_began_ns
+        return (self._clock.monotonic_ns() - began) // 1_000_000 if began else 0
 
     @property
     def buffered(self) -> int:
@@ -547,12 +554,14 @@ class AofWriter:
                 self._syncing_fd = -1
 
     async def _sync_in_thread(self, descriptor: int, position: LogPosition) -> None:
+        self._sync_began_ns = self._clock.monotonic_ns()
         try:
             await self._files.run_in_thread(self._files.fdatasync, descriptor)
         except OSError as error:
             self._fail_sync(error)
         else:
             self._succeed_sync(position)
+        self._sync_began_ns = 0
 
 
 def _describe(error: OSError) -> str:

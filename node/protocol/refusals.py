@@ -141,7 +141,12 @@ OVERTAKEN: Final = (
 )
 RUNAWAY_SCRIPT: Final = (
     b"REFUSED The script ran for longer than busy-reply-threshold, and its master was replaced. "
-    b"Its changes were discarded, and it was not sent again. Shorten it, or raise that threshold."
+    b"Its changes were discarded, and it was not sent again. Shorten it, or raise that threshold "
+    b"and sync-busy-timeout."
+)
+RUNAWAY_REQUEST: Final = (
+    b"REFUSED The request hung or ran for longer than sync-busy-timeout, and its master was "
+    b"replaced. It had no effect, and was not sent again. Shorten it, or raise that timeout."
 )
 TOO_MANY_SLOW_READS: Final = (
     b"REFUSED Other slow reads have kept the node busy for router-timeout. Send fewer at a time, "

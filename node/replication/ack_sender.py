@@ -15,7 +15,7 @@ from sentrio.node.persistence.aof import OFF
 from sentrio.node.persistence.aof_writer import ALWAYS
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.replication.stream import KEEPALIVE
-from sentrio.node.replication.sync.frames import LEASE, NO_LEASE
+from sentrio.node.replication.sync.frames import DISK_FAULT, LEASE, NO_LEASE
 
 if TYPE_CHECKING:
     from sentrio.node.persistence.aof import AppendOnlyFile
@@ -78,6 +78,8 @@ class AckSender:
             argv += [b"FAILED", b"%d" % self._history.failures]  # Redis and Valkey ignore it
         lease = self._membership.lease
         if lease != NO_LEASE:
+            if self._membership.has_disk_fault:
+                argv += [DISK_FAULT, b"1"]
             argv += [LEASE, b"%d" % lease]
         return encode_request(argv)
 

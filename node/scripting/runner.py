@@ -20,7 +20,7 @@ from sentrio.node.engine.command import (
     Group,
 )
 from sentrio.node.engine.command_log import FILE_ONLY, REPLICAS_ONLY
-from sentrio.node.engine.guards import STAGE_DISK, STAGE_REPLICA, STAGE_ROUTE
+from sentrio.node.engine.guards import STAGE_REPLICA, STAGE_ROUTE, STAGE_SYNC
 from sentrio.node.engine.meter import MAX_HEADER_BYTES, OVERSIZED, estimate_size
 from sentrio.node.engine.proxies import DISTRIBUTED, EXECUTED, adapt_cluster_error, serves_router
 from sentrio.node.engine.session import GATE_READS, GATE_RESTRICTED, GATE_SUBSCRIBED, Session
@@ -313,7 +313,7 @@ class Runner:
         if engine.guards.is_active and not caller.from_master:
             if engine.is_full and check.flags & DENYOOM:
                 return NOT_ALLOWED_OOM
-            refusal = engine.guards.ask(STAGE_DISK, STAGE_REPLICA, caller, check, argv)
+            refusal = engine.guards.ask(STAGE_SYNC, STAGE_REPLICA, caller, check, argv)
             if refusal is not None:
                 return _text(refusal)
         flags = script.flags
@@ -427,7 +427,7 @@ class Runner:
         engine = self.engine
         client = self.client
         if not run.written:
-            first = STAGE_DISK if command.flags & WRITE else STAGE_REPLICA
+            first = STAGE_SYNC if command.flags & WRITE else STAGE_REPLICA
             refusal = engine.guards.ask(first, STAGE_REPLICA, client, command, argv)
             if refusal is not None:
                 return _text(refusal)

@@ -143,6 +143,8 @@ class Server:
         self.engine = Engine(config, clock, log, keyspace)
         self.run_id = f"{keyspace.random.getrandbits(160):040x}"  # identifies this run
         self.hub = Hub(self.engine, network)
+        self.stall_watch = network.open_stall_watch()  # a component may start it
+        self.engine.recorder.mark = self.stall_watch.mark
         self.tls = Tls(config, log, network)
         self._handshakes: TlsHandshakes | None = None  # once the server has listened with TLS
 
@@ -417,6 +419,7 @@ class Server:
             if self._handshakes is not None:
                 self._handshakes.close()
             self.hub.close()
+            self.stall_watch.stop()
         if failed:
             raise LoadFailed
 
@@ -428,12 +431,14 @@ class Server:
     async def _serve_clients(self) -> None:
         hub = self.hub
         wait_ready = self.network.wait_ready
+        note_progress = self.stall_watch.note_progress
         # Execute the first request only when all other tasks have started. Tasks run in random
         # order, so that is certain only from the second checkpoint on.
         for _ in range(2):
             await trio.lowlevel.checkpoint()
         while True:
             idle = hub.serve()
+            note_progress()
             if hub.idling:
                 self.reconsider_idling()
             if idle:
@@ -494,6 +499,7 @@ class Server:
         try:
             while True:
                 await timer.wait(wait or 1.0 / self.config.integer("hz"))
+                self.stall_watch.note_progress()
                 hub.idling = False
                 wait = 0.0
                 if self.engine.cron_paused:

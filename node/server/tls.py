@@ -154,15 +154,8 @@ class Tls:
                 "Either tls-ca-cert-file or tls-ca-cert-dir must be specified when tls-cluster, "
                 "tls-replication or tls-auth-clients are enabled!"
             )
-        server = client = self._certificate("tls")
-        if config.text("tls-client-cert-file"):
-            client = self._certificate("tls-client")
-        algorithms = tls.Algorithms(
-            config.text("tls-protocols"),
-            config.text("tls-ciphers"),
-            config.text("tls-ciphersuites"),
-            config.boolean("tls-prefer-server-ciphers"),
-        )
+        server, client = self._certificate("tls"), self._client_certificate()
+        algorithms = self._read_algorithms()
 
         def make(is_server: bool) -> SSLContext:
             context = tls.make_context(
@@ -192,6 +185,28 @@ class Tls:
             return context
 
         return make(True), make(True), make(False)
+
+    def describe_client(self) -> dict[str, object]:
+        """Return what another process needs to connect as this server does, ready for JSON."""
+        authority = [self._config.text(f"tls-ca-cert-{kind}") for kind in ("file", "dir")]
+        return {
+            "certificate": self._client_certificate(),
+            "authority": authority,
+            "algorithms": self._read_algorithms(),
+        }
+
+    def _read_algorithms(self) -> tls.Algorithms:
+        config = self._config
+        return tls.Algorithms(
+            config.text("tls-protocols"),
+            config.text("tls-ciphers"),
+            config.text("tls-ciphersuites"),
+            config.boolean("tls-prefer-server-ciphers"),
+        )
+
+    def _client_certificate(self) -> tls.Certificate:
+        has_own = self._config.text("tls-client-cert-file")
+        return self._certificate("tls-client" if has_own else "tls")
 
     def _certificate(self, prefix: str) -> tls.Certificate:
         config = self._config

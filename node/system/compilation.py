@@ -29,6 +29,7 @@ C_MODULES: Final = (
     "sentrio.node.native.scanner",
     "sentrio.node.native.heap",
     "sentrio.node.native.sockets",
+    "sentrio.node.native.stall_watch",
     "sentrio.node.native.bits",
     "sentrio.node.native.containers",
 )

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 import trio
 
 from sentrio.node.system.poller import Poller, open_poller
+from sentrio.node.system.stall_watch import StallWatch, open_stall_watch
 from sentrio.node.system.timer import Timer, open_timer
 from sentrio.node.system.tls import encrypt
 from sentrio.node.system.wire import Wire, open_wire
@@ -97,6 +98,10 @@ class Network(Connector, Protocol):
 
     def open_timer(self) -> Timer:
         """Return a new timer for periodic work."""
+        ...
+
+    def open_stall_watch(self) -> StallWatch:
+        """Return a new stall watch, whose reporter uses this network."""
         ...
 
     async def wait_ready(self, poller: Poller) -> None:
@@ -219,6 +224,9 @@ class SystemNetwork:
 
     def open_timer(self) -> Timer:
         return open_timer()
+
+    def open_stall_watch(self) -> StallWatch:
+        return open_stall_watch()
 
     async def wait_ready(self, poller: Poller) -> None:
         await trio.lowlevel.wait_readable(poller.fileno())

@@ -11,6 +11,8 @@ A master with an in-sync set need not be silent for that long if it is known to 
 - It reports that it is ``deposed``, or that it is ``loading`` after a restart.
 
 It is also down if it answers, but has not been able to serve for ``down-after-milliseconds``.
+While it executes a long request, its reports of that count as replies
+(:mod:`sentrio.node.replication.sync.stalls`).
 
 Redis checks ten times a second. Here a master is checked exactly when its timeout expires. This
 sentinel then asks its peers at once, and again after short, growing pauses until the quorum is
@@ -63,7 +65,7 @@ class DownDetector:
         machine = self._machine
         now = machine.now
         if self._is_down(instance):
-            if not instance.has(S_DOWN) and not self._is_in_doubt(instance):
+            if not instance.has(S_DOWN) and not self._is_unverified(instance):
                 instance.flags |= S_DOWN
                 instance.s_down_since = now
                 machine.emit_event("warning", "+sdown", instance)
@@ -73,7 +75,7 @@ class DownDetector:
             machine.emit_event("warning", "-sdown", instance)
             instance.flags &= ~(S_DOWN | SCRIPT_KILL_SENT)
 
-    def _is_in_doubt(self, instance: Instance) -> bool:
+    def _is_unverified(self, instance: Instance) -> bool:
         """Return whether an instance may only seem silent, because this process has not run."""
         is_discounted = isinstance(instance, Master) and has_in_sync_set(instance)
         return self._machine.stalled and not is_discounted
@@ -119,9 +121,8 @@ class DownDetector:
         if not since:
             return False
         timeout = instance.options.down_after
-        if isinstance(instance, Master) and machine.now - since > timeout:
-            machine.backoff.note_silence(instance)
-            timeout = machine.backoff.find_timeout(instance)
+        if isinstance(instance, Master) and not instance.link.is_busy:
+            since = max(since, instance.executing_at)
         if machine.now - since > timeout:
             return True
         machine.wake_at(since + timeout + 1)

@@ -18,7 +18,6 @@ class InstanceInfo:
     """
 
     __slots__ = (
-        "command_time",
         "failover_state",
         "has_keys",
         "ids",
@@ -43,7 +42,6 @@ class InstanceInfo:
         self.replicas: list[Address] = []  # of a master
         self.master_link_down_time = 0  # milliseconds; negative if it has never been up
         self.failover_state = ""  # of the command FAILOVER; "" before Redis 6.2
-        self.command_time: int | None = None  # milliseconds spent in commands since the start
         self.has_keys = False  # whether any database has keys
         self.master_lacks_history = False  # the replica refuses to resync from its master
         self.master_host: str | None = None
@@ -72,8 +70,6 @@ def parse_instance_info(reply: bytes | str) -> InstanceInfo:
         if fields.get("role", "").startswith(role):
             info.role = role
     info.failover_state = fields.get("master_failover_state", "")
-    microseconds = parse_integer(fields.get("eventloop_duration_cmd_sum", ""))
-    info.command_time = None if microseconds is None else microseconds // 1000
     info.replicas = list_replicas(fields)
     info.has_keys = bool(count_keys(fields))
     info.sync = parse_sync_status(fields)

@@ -34,7 +34,6 @@ The parts:
 - :mod:`.handover`: a failover with the master's help
 - :mod:`.clusters`: monitored clusters
 - :mod:`.records`: masters and roles under synchronous replication
-- :mod:`.backoff`: more time for slow masters
 
 Behaviour follows ``sentinel.c`` of Redis 7.2 and the documentation of Redis Sentinel.
 """
@@ -48,8 +47,7 @@ from typing import Final, Literal
 
 from sentrio.node.protocol.pattern import matches
 from sentrio.node.protocol.resp import Reply
-from sentrio.node.replication.sync.machine.messages import VoteRequest
-from sentrio.sentinel.machine.backoff import FailoverBackoff
+from sentrio.node.replication.sync.machine.messages import Runaway, VoteRequest
 from sentrio.sentinel.machine.clusters import ClusterMonitor
 from sentrio.sentinel.machine.discovery import InstanceDiscovery
 from sentrio.sentinel.machine.election import LeaderElection
@@ -272,7 +270,6 @@ class SentinelMachine:
         self.failover = FailoverLeader(self)
         self.cluster_monitor = ClusterMonitor(self)
         self.records = RecordFollower(self)
-        self.backoff = FailoverBackoff(self)
 
     # Events.
 
@@ -438,6 +435,16 @@ class SentinelMachine:
         """
         self._enter(now)
         self.records.process_vote(shard, is_new_client=is_new_client)
+
+    def note_stall(self, run_id: str, runaway: Runaway | None, now: int) -> None:
+        """Note a server's report that it is executing a long request, or stuck in ``runaway``."""
+        self._enter(now)
+        for master in self.state.masters.values():
+            if master.run_id == run_id and runaway is None:
+                master.executing_at = now
+            elif master.run_id == run_id and runaway != master.runaway:
+                master.runaway = runaway
+                self.emit_event("warning", "+runaway-request", master)
 
     # Commands of operators and of other sentinels.
 

@@ -18,6 +18,7 @@ have promoted a Redis replica. It may have any number of writes that the record 
 A master that nothing can reach may still reach the sentinels, as behind a firewall. Its members
 seem to lag, and once it has removed them, none can replace it. So a sentinel ignores the ballots of
 a master that does not answer its PING, until a failover has had its time. Paxos allows that.
+Before it lets a master remove its last replica, it wants a reply on a new connection.
 """
 
 from __future__ import annotations
@@ -68,14 +69,25 @@ class RecordFollower:
         if master is None:
             return True
         link = master.link
+        has_candidate = select_replica(master, machine.timings, machine.now) is not None
+        proposal = request.proposal
+        if has_candidate and proposal is not None and len(proposal.members) == 1:
+            self._probe_again(master, proposal.epoch)
         if not link.ping_sent:
             if link.commands_open and machine.now - link.last_ping > PROBE_TIMEOUT_MS:
                 machine.monitoring.ping(master)
             return True
-        limit = machine.backoff.find_timeout(master) + REPLACEMENT_TIMEOUT_MS
-        if link.is_busy or not PROBE_TIMEOUT_MS < machine.now - link.ping_sent < limit:
-            return True
-        return select_replica(master, machine.timings, machine.now) is None
+        silence = machine.now - link.ping_sent
+        is_unreached = silence > PROBE_TIMEOUT_MS or link.last_available <= master.probed_at
+        is_overdue = silence >= master.options.down_after + REPLACEMENT_TIMEOUT_MS
+        return link.is_busy or is_overdue or not (is_unreached and has_candidate)
+
+    def _probe_again(self, master: Master, epoch: int) -> None:
+        """Reconnect to a master, once per epoch. A firewall may spare the open connections."""
+        if master.probed_epoch != epoch:
+            master.probed_epoch, master.probed_at = epoch, self._machine.now
+            self._machine.links.drop_commands(master.link)
+            self._machine.links.connect_now(master)
 
     def _find_sender(self, request: VoteRequest) -> Master | None:
         """Return the monitored master that has sent a request, if its set has other members."""

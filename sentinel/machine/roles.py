@@ -51,7 +51,6 @@ class Roles:
         """Record what an instance reports about itself, and correct a wrong role or master."""
         machine = self._machine
         self._note_run_id(instance, info.run_id)
-        machine.backoff.note_info(instance, info.command_time)
         machine.records.note_status(instance, info.sync)
         if isinstance(instance, Master):
             instance.handover_state = info.failover_state

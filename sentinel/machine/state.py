@@ -14,6 +14,7 @@ from typing import Final
 
 from sentrio.node.protocol.client_addresses import find_client
 from sentrio.node.replication.sync.machine.acceptor import Acceptor
+from sentrio.node.replication.sync.machine.messages import Runaway
 from sentrio.node.replication.sync.machine.record import Record
 from sentrio.sentinel.machine.shards import MonitoredShard, ShardRegistry
 from sentrio.sentinel.machine.sync_status import SyncStatus
@@ -343,14 +344,11 @@ class Master(Instance):
         self.has_served = False  # this process has seen a recorded master of the shard
         self.promotion_recorded_at = 0  # when ``record`` got a master that has not been seen yet
         self.rewrite_at = 0  # when the servers are to be sent CONFIG REWRITE
-        # Since when recent masters were silent for too long, by run ID. Until ``backoff_until``, a
-        # master may be silent for ``backoff`` milliseconds (:mod:`.backoff`).
-        self.silences: dict[str, int] = {}
-        # By run ID, the milliseconds that these and the master had spent in commands at their last
-        # INFO, if they report that.
-        self.command_times: dict[str, int] = {}
-        self.backoff = 0
-        self.backoff_until = 0
+        # The epoch in which the master has last proposed to be the only member, and when.
+        self.probed_epoch = 0
+        self.probed_at = 0
+        self.executing_at = 0  # when it last reported that a long request keeps it from answering
+        self.runaway: Runaway | None = None  # the last request in which a master was stuck
 
     @property
     def current_address(self) -> InstanceAddress:
@@ -618,7 +616,8 @@ _TIMES: Final[dict[type[Instance], tuple[str, ...]]] = {
         "turn_at",
         "promotion_recorded_at",
         "rewrite_at",
-        "backoff_until",
+        "probed_at",
+        "executing_at",
     ),
 }
 

@@ -41,7 +41,13 @@ OWN = {
     *("cluster", "router-timeout", "router-order"),
     *("router-colocation", "router-colocation-threshold"),
     "router-patience",  # retired: ok
-    *("sync-replication", "min-sync-replicas", "sync-eligible", "sync-replica-timeout"),
+    *(
+        "sync-replication",
+        "min-sync-replicas",
+        "sync-eligible",
+        "sync-replica-timeout",
+        "sync-busy-timeout",
+    ),
     *("sync-sentinels", "sync-sentinel-user", "sync-sentinel-pass"),
     *("sync-master-name", "sync-state-file"),
 }

@@ -5,9 +5,9 @@ produces the same run, to the last byte (:mod:`.worlds`). Invariants are checked
 run that violates one ends with :class:`tests.workload.platform.Broken`.
 
 The worlds of :mod:`.everything` have whole nodes, routers and sentinels under the workload of
-:mod:`tests.workload`, and :mod:`.replication` whole nodes, checked after each step. The others have
-the state machines of the cluster and the sentinels, in larger numbers and for longer, and
-:mod:`.in_sync` those of synchronous replication.
+:mod:`tests.workload`, and :mod:`.gray` adds a check of liveness. :mod:`.replication` has whole
+nodes, checked after each step. The others have the state machines of the cluster and the sentinels,
+in larger numbers and for longer, and :mod:`.in_sync` those of synchronous replication.
 
 - :mod:`.machine_world`: what the worlds of state machines share. :mod:`.bus_world` adds the nodes
   of a cluster, :mod:`.monitoring_world` sentinels;
@@ -17,6 +17,7 @@ the state machines of the cluster and the sentinels, in larger numbers and for l
 - :mod:`.schedule`: faults at times drawn from the seed;
 - :mod:`.network`: connections between hosts, and their faults. Whole servers use it through
   :mod:`.sockets`, state machines through :mod:`.hosts`;
+- :mod:`.stall_watch`: how a server that is held up reports that;
 - :mod:`.disk`: files, and what remains of them after a power failure.
 
 ``python -m tests.simulation`` runs many seeds (:mod:`.__main__`).

@@ -32,7 +32,7 @@ class Processor:
         self.held: list[trio.lowlevel.Task] = []  # that are ready to run
         self.is_stalled = False
         self._timeline = timeline
-        self._is_frozen = False
+        self.is_frozen = False
         self._busy_until = 0.0
 
     def adopt_task(self) -> None:
@@ -41,7 +41,7 @@ class Processor:
 
     def freeze(self, is_frozen: bool) -> None:
         """Hold all tasks back, or let them run again."""
-        self._is_frozen = is_frozen
+        self.is_frozen = is_frozen
         self._review()
 
     def occupy(self, until: float) -> None:
@@ -51,7 +51,7 @@ class Processor:
         self._review()
 
     def _review(self) -> None:
-        self.is_stalled = self._is_frozen or self._timeline.now < self._busy_until
+        self.is_stalled = self.is_frozen or self._timeline.now < self._busy_until
         if not self.is_stalled:
             _get_run_queue().extend(self.held)
             self.held.clear()

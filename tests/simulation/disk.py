@@ -83,6 +83,7 @@ class Disk:
         self.folders: dict[str, None] = {}
         self.mounts: set[str] = set()
         self.room = sys.maxsize  # how many more bytes can be written
+        self.stalled_until = 0.0  # work in threads ends no earlier
         # Changes of names that are not permanent yet, in order: (folder, undo).
         self._unsettled: list[tuple[str, Callable[[], None]]] = []
 
@@ -402,6 +403,8 @@ class DiskFiles(Files):
     async def run_in_thread(self, work: Callable[[int], None], argument: int, /) -> None:
         with trio.CancelScope(shield=True):
             await trio.sleep(self._draw.choice([0, 0.001, 0.02, 0.3]) * self._draw.random())
+            if trio.current_time() < self.disk.stalled_until:
+                await trio.sleep_until(self.disk.stalled_until)
             work(argument)
 
     def pipe(self) -> tuple[int, int]:

@@ -11,9 +11,10 @@ have the same data there (:class:`Watch`), no shard may have two masters that ca
 from __future__ import annotations
 
 import random
+import re
 import zlib
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, TextIO
+from typing import Final, TextIO, cast
 
 import trio
 
@@ -21,6 +22,7 @@ from sentrio.cluster.router import composition as router
 from sentrio.node.config import Config
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET
+from sentrio.node.replication.sync.stall_reporter import ThreadState
 from sentrio.node.server.server import Server
 from sentrio.node.system.log import Log
 from sentrio.sentinel import composition as sentinel
@@ -53,11 +55,15 @@ SAMPLE: Final = 6
 """The data are compared at one of so many offsets."""
 OFFLOADING_SEED: Final = 10
 """With this seed and its multiples, each read that can have a child gets one."""
+HOLD: Final = re.compile(rb"hold:(runnable|sleeping|blocked):([0-9.]+)$")
 OFFLOADING: Final = ("--slow-read-threshold", "0", "--slow-read-max-children", "1")
 
 
 class Node(Machine):
-    """A node on which commands in scripts take time, so that scripts are suspended."""
+    """A node on which commands in scripts take time, so that scripts are suspended.
+
+    A request for a key that ends in ``hold:<state of the thread>:<seconds>`` takes so long.
+    """
 
     @property
     def is_running(self) -> bool:
@@ -67,6 +73,8 @@ class Node(Machine):
         if session.caller is not None:
             self.clock.spend(CALL_SECONDS)
             self.processor.occupy(self.clock.read())
+        elif len(argv) == 2 and (found := HOLD.search(argv[1])) and self.ready:
+            self.hold_up(float(found[2]), cast("ThreadState", found[1].decode()))
 
     async def read_contents(self) -> Contents:
         if not self.ready or self.engine.suspension.is_active:
@@ -143,7 +151,9 @@ class Simulation:
     def cut(self, sources: Sequence[str], targets: Sequence[str]) -> None:
         self._network.cut |= {(source, target) for source in sources for target in targets}
 
-    def block_ports(self, host: str) -> None:
+    def block_ports(self, host: str, spared: Sequence[str] = ()) -> None:
+        """As the platform's. The open connections of the ``spared`` hosts go on working."""
+        self._network.spare(both_ways([host], spared))
         self._network.firewalled.add(host)
 
     def set_latency(self, seconds: float) -> None:

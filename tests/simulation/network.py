@@ -263,6 +263,8 @@ class Network:
         self.backoff = 1.0
         self.cut: set[Route] = set()  # nothing gets through
         self.firewalled: set[str] = set()  # nothing gets through on connections to these hosts
+        self.spared: set[End] = set()  # open connections that a firewall lets pass
+        self.muted: set[str] = set()  # what these hosts send is delayed, even after `heal`
         # What is sent is lost, and so is everything that follows it on the same connection.
         self.losing: set[Route] = set()
         self.latencies: dict[Route, float] = {}  # where they differ from `latency`
@@ -341,7 +343,8 @@ class Network:
 
     def _is_passable(self, end: End) -> bool:
         target = end.peer.host
-        is_cut = (end.host, target) in self.cut or end.server in self.firewalled
+        is_blocked = end.server in self.firewalled and end not in self.spared
+        is_cut = is_blocked or (end.host, target) in self.cut or end.host in self.muted
         return not is_cut and target not in self._silent
 
     def _retry_later(self, end: End, pause: float, orphaned: int) -> None:
@@ -433,6 +436,10 @@ class Network:
         end.lost = True
         return end
 
+    def spare(self, routes: set[Route]) -> None:
+        """Let the connections that are open on these routes pass a firewall."""
+        self.spared |= {end for end in self._ends if (end.host, end.peer.host) in routes}
+
     def block(self, routes: set[Route], seconds: float) -> None:
         """Cut routes for so long."""
         self.cut |= routes
@@ -442,6 +449,7 @@ class Network:
         """Repair all paths. Connections that have lost data stay as they are."""
         self.cut.clear()
         self.firewalled.clear()
+        self.spared.clear()
         self.losing.clear()
         self.latencies.clear()
 

@@ -5,12 +5,14 @@ from __future__ import annotations
 import random
 import sys
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 import trio
 
 from sentrio.node.config import Config, make_config
 from sentrio.node.engine.engine import Engine
+from sentrio.node.replication.sync.stall_reporter import ThreadState
 from sentrio.node.server.server import LoadFailed, Server
 from sentrio.node.system.clock import Clock
 from sentrio.node.system.log import NOTICE, WARNING, Log
@@ -19,6 +21,7 @@ from tests.simulation.clockwork import Processor
 from tests.simulation.disk import Disk, DiskFiles, PowerCut
 from tests.simulation.network import Network
 from tests.simulation.sockets import HostNetwork
+from tests.simulation.stall_watch import SimulatedStallWatch
 from tests.simulation.timeline import Timeline
 from tests.workload.platform import CONFIG_FILE, Broken
 
@@ -60,6 +63,10 @@ class VirtualClock(Clock):
 
     def boottime(self) -> float:
         return UPTIME_NS / 1e9 + self.read() * self._rate
+
+    def step(self, seconds: float) -> None:
+        """Set the wall clock forward, or back."""
+        self._start += seconds
 
     def spend(self, seconds: float) -> None:
         """Advance this process's clock, but not the time of the world."""
@@ -123,6 +130,8 @@ class Process:
         self._wanted = trio.Event()
         self._scope = trio.CancelScope()
         self._cut_after = 0
+        self._blocked_until = 0.0  # until then, a change of the disk blocks the process
+        self._stall_watch: SimulatedStallWatch
         self._afterwards: Callable[[], None] = _do_nothing
 
     @property
@@ -165,6 +174,28 @@ class Process:
         self.note("its disk is full" if is_full else "its disk has room")
         self.disk.room = self.draw.randrange(200) if is_full else sys.maxsize
 
+    def stall_disk(self, seconds: float, *, blocks_writes: bool) -> None:
+        """Let syncs in threads hang for so long, and with ``blocks_writes`` all other changes."""
+        self.note(f"its disk stalls for {seconds} s")
+        self.disk.stalled_until = self.timeline.now + seconds
+        self._blocked_until = self.disk.stalled_until if blocks_writes else 0.0
+
+    def hold_up(self, seconds: float, state: ThreadState) -> None:
+        """Let the server's current step take so long. What it sends is delayed until then."""
+        self.note(f"is held up for {seconds:.1f} s, and {state}")
+        self.clock.spend(seconds)
+        until = self.clock.read()
+        self.processor.occupy(until)
+        self._stall_watch.hold(until, state, uses_cpu=state == "runnable")
+        self.network.muted.add(self.host)
+        self.timeline.at(until, partial(self.network.muted.discard, self.host))
+
+    def starve(self, seconds: float) -> None:
+        """Let the server wait for a processor for so long."""
+        until = self.timeline.now + seconds
+        self.processor.occupy(until)
+        self._stall_watch.hold(until, "runnable", uses_cpu=False)
+
     def crash(self, *, power: bool) -> None:
         """Kill the process, or (``power``) cut the power of the whole host."""
         if self.server is None:
@@ -187,6 +218,8 @@ class Process:
             self.fault = "the server has run into an unexpected error: see its log"
 
     def _trouble(self) -> None:
+        if self._blocked_until and self.clock.read() < self._blocked_until:
+            self.hold_up(self._blocked_until - self.clock.read(), "blocked")
         if self._cut_after > 0:
             self._cut_after -= 1
             if self._cut_after == 0:
@@ -199,6 +232,7 @@ class Process:
         """End the process. Nothing that its tasks still do has any effect."""
         self.look_for_faults()
         self.files.abandon()
+        self._stall_watch.stop()
         self.network.end_process(self.host, power=power)
         if power:
             self.disk.fail_power()
@@ -252,10 +286,12 @@ class Process:
         self.note(f"starts at {self.host}, run {self.run_number}")
         self.clock = clock = VirtualClock(self._skew, self.clock_rate)
         self.files, _ = self.open_disk()
+        network = HostNetwork(self.network, self.host, self.draw, clock.note_poll, self.processor)
+        self._stall_watch = network.stall_watch
         server = self.server = self._compose(
             self._configure(),
             TracedLog(clock, self._hear_log),
-            HostNetwork(self.network, self.host, self.draw, clock.note_poll),
+            network,
             self.draw.getrandbits(64),
         )
         self.files.trouble = self._trouble

@@ -19,7 +19,9 @@ from sentrio.node.system.network import Network as NodeNetwork
 from sentrio.node.system.poller import READABLE, WRITABLE, Poller
 from sentrio.node.system.timer import Timer, TrioTimer
 from sentrio.node.system.wire import SocketWire, Wire
+from tests.simulation.clockwork import Processor
 from tests.simulation.network import End, Listener, Network
+from tests.simulation.stall_watch import SimulatedStallWatch
 
 
 class Descriptors:
@@ -293,7 +295,7 @@ class _StreamListener(trio.abc.Listener[Stream]):
 class HostNetwork(NodeNetwork):
     """The network as one process at ``host`` sees it.
 
-    ``spend`` is called when the process has polled, which takes time.
+    ``spend`` is called when the process has polled, which takes time. ``processor`` runs it.
     """
 
     def __init__(
@@ -302,7 +304,11 @@ class HostNetwork(NodeNetwork):
         host: str,
         draw: random.Random,
         spend: Callable[[], None] = lambda: None,
+        processor: Processor | None = None,
     ) -> None:
+        self.stall_watch = SimulatedStallWatch(
+            network, host, processor or Processor(network.timeline)
+        )
         self._spend = spend
         self._network = network
         self._host = host
@@ -351,6 +357,9 @@ class HostNetwork(NodeNetwork):
 
     def open_timer(self) -> Timer:
         return TrioTimer()
+
+    def open_stall_watch(self) -> SimulatedStallWatch:
+        return self.stall_watch
 
     def open_poller(self) -> Poller:
         return _Poller(self._descriptors, self._draw, self._spend)

@@ -21,6 +21,7 @@ from tests.simulation.everything import (
     run_shop,
     run_synchronous,
 )
+from tests.simulation.gray import run_gray
 from tests.simulation.guarded import GuardedWorld
 from tests.simulation.in_sync.world import SyncWorld
 from tests.simulation.moves import MovesWorld
@@ -37,6 +38,7 @@ WORLDS: Final[dict[str, World]] = {
     "everything": run_everything,
     "everything-sync": run_synchronous,
     "failovers": run_failovers,
+    "gray": run_gray,
     "guarded": GuardedWorld.run_seed,
     "kills": run_kills,
     "moves": MovesWorld.run_seed,

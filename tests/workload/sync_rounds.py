@@ -62,6 +62,7 @@ class SyncWorkload(Workload):
 
     faults = FAULTS
     think_seconds = 0.15
+    may_leave_unconfirmed: ClassVar[frozenset[str]] = MAY_LEAVE_UNCONFIRMED
     # The first fault of each round that is drawn. "": any.
     themes: ClassVar[Sequence[str]] = ("", "", "")
     shop_timeouts: ClassVar[Sequence[float]] = (0.3, 3.0, 5.0)  # in those of the platform
@@ -174,7 +175,7 @@ class SyncWorkload(Workload):
 
     async def _review(self, round: Round) -> None:
         deployment = self._deployment
-        if MAY_LEAVE_UNCONFIRMED.isdisjoint(round.names):
+        if self.may_leave_unconfirmed.isdisjoint(round.names):
             self._ledger.check_confirmed(round.began_at)
         await deployment.insist(deployment.check_health)
         for shard, known in zip(deployment.shards, self._losses, strict=True):

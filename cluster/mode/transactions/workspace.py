@@ -52,7 +52,7 @@ from sentrio.node.acl.user import User
 from sentrio.node.engine import command as commands
 from sentrio.node.engine.command import Command, Group, wrong_arity
 from sentrio.node.engine.engine import Engine
-from sentrio.node.engine.guards import STAGE_DISK, STAGE_MEMORY, STAGE_REPLICA
+from sentrio.node.engine.guards import STAGE_MEMORY, STAGE_REPLICA, STAGE_SYNC
 from sentrio.node.engine.meter import OVERSIZED, is_oversized
 from sentrio.node.engine.proxies import CROWDED, TICKET, is_shared
 from sentrio.node.engine.session import GATE_RESTRICTED, Session
@@ -274,7 +274,7 @@ class Workspace:
     def _admit_write(self, part: TransactionPart, command: Command, argv: list[bytes]) -> None:
         """Apply the rules of memory and disk, as to a client's command or to a script's."""
         session = self._session
-        first = STAGE_DISK if self._allows_oom else STAGE_MEMORY
+        first = STAGE_SYNC if self._allows_oom else STAGE_MEMORY
         session.running = command  # so that no guard postpones it
         refusal = self._engine.guards.ask(first, STAGE_REPLICA, session, command, argv)
         session.running = None

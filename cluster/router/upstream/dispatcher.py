@@ -580,7 +580,12 @@ class Dispatcher(PoolDriver):
                 sent.append((index, request))
         upstream.executed_while_stopped += uncertain
         repeatable: list[Request] = []
-        if upstream.stream and any(may_write(table, request) for _, request in sent):
+        # Only the shard knows whether a read has kept its master silent, and must not be repeated.
+        was_silent = self.engine.ended_ns - upstream.last_read_ns > DRAIN_TIMEOUT_NS
+        if upstream.stream and any(
+            may_write(table, request) or (was_silent and _is_bound_to_shard(request))
+            for _, request in sent
+        ):
             self._recover(upstream, sent)
         else:
             repeatable = [each for each, _ in upstream.refused] + [each for _, each in sent]
@@ -722,6 +727,10 @@ class Dispatcher(PoolDriver):
                 elif upstream.sock is not None and now - upstream.last_read_ns > DRAIN_TIMEOUT_NS:
                     upstream.fail()
         self.flush()
+
+
+def _is_bound_to_shard(request: Request) -> bool:
+    return request.sender is not None and not request.any_node and not request.is_optional
 
 
 def _get_serial(request: Request) -> int:

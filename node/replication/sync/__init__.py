@@ -9,6 +9,8 @@ without I/O. The other modules connect it with a server:
 - :mod:`.refusals`: the errors that clients get meanwhile
 - :mod:`.master_side`, :mod:`.replica_side`: its part in the link between a master and a replica
 - :mod:`.introduction`, :mod:`.frames`: what these two tell each other
+- :mod:`.handover`: how a master with a faulty disk gives up its role
+- :mod:`.stalls`: how a master shows the sentinels that it is busy, not dead
 - :mod:`.sentinels`: the connections to the sentinels
 - :mod:`.state_file`: what the node remembers across a restart
 - :mod:`.info`: the fields of INFO

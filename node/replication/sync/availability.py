@@ -14,7 +14,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.command import READONLY, WRITE, Command
-from sentrio.node.engine.guards import STAGE_SYNC
+from sentrio.node.engine.guards import STAGE_DISK, STAGE_SYNC
 from sentrio.node.engine.reply_marks import ACCESS_WRITE
 from sentrio.node.keyspace.database import UNCONFIRMED_MASTER
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
@@ -37,7 +37,7 @@ class SyncState(Enum):
     STARTING = "starting"  # a master that the sentinels have not recorded yet
     DEPOSED = "deposed"  # a master that is not the record's, or has restarted uncleanly
     SERVING = "serving"
-    HANDING_OVER = "handing-over"  # paused for a planned failover, in which the lease will end
+    HANDING_OVER = "handing-over"  # for a planned failover or a faulty disk. The lease will end.
     READ_ONLY = "read-only"  # a write would not have enough copies
     STALLED = "stalled"  # a silent member cannot be removed, or the only member's disk fails
     REPLICA = "replica"
@@ -157,8 +157,9 @@ class Availability:
             if writes or any(each.flags & READONLY for each in commands):
                 return None  # the replica's own guard redirects it, but not most scripts
         elif writes and self._engine.config.boolean("replica-read-only"):
-            client.closing = True  # the replica's own guard replies READONLY
-            return None
+            client.closing = True
+            if not self._engine.guards.has_stage(STAGE_DISK):
+                return None  # the replica's own guard replies READONLY, unless MISCONF comes first
         return refuse(client, False, DEMOTED) if is_former else None
 
 

@@ -15,6 +15,7 @@ from sentrio.node.client.address import Address
 from sentrio.node.config import ConfigError
 from sentrio.node.config.replication import NO_SENTINELS
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.engine.guards import STAGE_DISK
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.reply_marks import ACCESS_WRITE
 from sentrio.node.persistence.aof import ON
@@ -22,11 +23,13 @@ from sentrio.node.persistence.aof_writer import ALWAYS
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
 from sentrio.node.replication.sync.availability import MAX_POSTPONEMENT_MS, Availability, SyncState
+from sentrio.node.replication.sync.handover import DiskHandover
 from sentrio.node.replication.sync.info import describe
 from sentrio.node.replication.sync.machine.machine import SyncMachine, SyncSettings
 from sentrio.node.replication.sync.machine.state import SavedState, generate_id
 from sentrio.node.replication.sync.replies import ReplyQueue
 from sentrio.node.replication.sync.sentinels import SentinelConnections
+from sentrio.node.replication.sync.stalls import StallReports
 from sentrio.node.replication.sync.state_file import StateFile
 from sentrio.node.server.server import LoadFailed, ShutdownRequest
 from sentrio.node.services.clients.pause import BY_FAILOVER
@@ -50,12 +53,17 @@ REMOVAL_TIMEOUT_MS: Final = 2_000
 MAX_REVIEW_INTERVAL_SECONDS: Final = 0.2
 """While replies wait, whatever ``hz`` is. The machine takes long gaps for stalls of the process."""
 LONG_WRITE_MS: Final = 250
-"""More time in commands than fits between two ticks of a busy master, unless one request is long."""
+"""More time in commands than fits between two ticks, unless one request is long."""
 STALLED: Final = (
     "a replica in its in-sync set is silent, and no majority of sync-sentinels records its "
     "removal, or the append-only file cannot be synced."
 )
-CONNECTION_DIRECTIVES: Final = ("sync-sentinels", "sync-sentinel-user", "sync-sentinel-pass")
+CONNECTION_DIRECTIVES: Final = (
+    "sync-sentinels",
+    "sync-sentinel-user",
+    "sync-sentinel-pass",
+    "bind-source-addr",
+)
 DIRECTIVES: Final = (
     *("sync-replication", "sync-master-name", "sync-replica-timeout", "sync-eligible"),
     *("min-sync-replicas", "replica-priority", "appendonly", "appendfsync"),
@@ -89,6 +97,8 @@ class SyncReplication(Component):
         self.in_sync: InSyncSet | None = None  # the machine's, once the node has taken over
         self.replies = ReplyQueue(self.engine, role, feed, aof.writer)
         self.availability = Availability(self.engine, role)
+        self.handover = DiskHandover(self.engine, feed, aof.writer)
+        self.stalls = StallReports(server, CONNECTION_DIRECTIVES)
         # Called when a replica's promotion has been recorded. One of them makes it a master.
         self.on_promotion: list[Callable[[], None]] = []
         self.on_take_over: list[Callable[[], None]] = []  # called before a new master serves
@@ -137,6 +147,7 @@ class SyncReplication(Component):
         self._config.on_change(CONNECTION_DIRECTIVES, self._sentinels.close)
         self._config.on_change(DIRECTIVES, self._configure)
         pause.on_change.append(self.poke)
+        self.engine.guards.on_add.append(self._note_guard)
         if self.is_enabled:
             self.availability.update(SyncState.LOADING, "", False)
 
@@ -408,9 +419,18 @@ class SyncReplication(Component):
             self.machine.request_poll()
             self._timer.cancel()
 
+    def _note_guard(self, stage: int) -> None:
+        """Begin a handover as soon as the disk has failed, before any write is refused for that."""
+        if stage == STAGE_DISK and self.machine is not None and self.in_sync is not None:
+            self.handover.begin_if_needed(self.in_sync, self.now())
+            self._update_availability(self.machine, self.now())
+            self.poll_soon()
+
     def _receive(self, sentinel: str, response: VoteResponse) -> None:
         if self.machine is not None and not self._has_stopped:
             self.engine.refresh()
+            if response.runaway is not None:
+                self.stalls.runaways[sentinel] = response.runaway
             with self.event():
                 self.machine.receive(sentinel, response, self.now())
 
@@ -425,6 +445,9 @@ class SyncReplication(Component):
             self._restart.dismiss()
         if self.in_sync is not None:
             self._settle_replies(machine, self.in_sync, now)
+            self.handover.begin_if_needed(self.in_sync, now)
+            owes_replies = bool(self.replies.held) or self.engine.suspension.is_active
+            self.handover.advance(self.in_sync, owes_replies, now)
         self._update_availability(machine, now)
         self._end_promotion_waits(machine)
         for notify in self.on_event:
@@ -450,6 +473,7 @@ class SyncReplication(Component):
         self._was_writable = machine.is_writable
         self._stalled_at = 0
         self._taken_over_at = self.now()
+        self.stalls.start()
         machine.take_over(self.now())
         for notify in self.on_take_over:
             notify()
@@ -460,6 +484,8 @@ class SyncReplication(Component):
         else:
             self.replies.release_all()
         self.in_sync = self.replies.commit = None
+        self.handover.reset()
+        self.stalls.stop()
         # The rest of a running transaction or script may still write, and publish.
         self.engine.propagation.call_after_unit(self._end_marking)
         self._aof.set_group_commit(False)
@@ -525,6 +551,8 @@ class SyncReplication(Component):
                 return SyncState.DEPOSED
             is_needed = machine.has_members or self._has_slots or not self._role.clustered
             return SyncState.STARTING if is_needed else SyncState.OFF
+        if self.handover.is_active:
+            return SyncState.HANDING_OVER
         if self._stalled_at:
             return SyncState.STALLED
         if not machine.is_writable:
@@ -561,7 +589,9 @@ class SyncReplication(Component):
         self._sentinels.send(sentinel, request)
 
     def save(self) -> None:
-        if self.machine is not None:
+        if self.handover.is_stalled:
+            self._file.is_stale = True
+        elif self.machine is not None:
             self._file.save(self.machine.state)
 
     def is_master(self) -> bool:

@@ -5,11 +5,13 @@ for a failover. Only replicas that take part in synchronous replication are sent
 
     SYNCFRAME LEASE <number>      the master asks for a lease
     SYNCFRAME RECORD <record>     the in-sync set has changed
+    SYNCFRAME TAKEOVER ""         the master's disk has a fault, and the replica is to replace it
 
 Such a replica acknowledges each chunk of the stream, and names the last lease that it has granted,
-or 0. It leaves LEASE out while it is not fit to be a member::
+or 0. It leaves LEASE out while it is not fit to be a member, and adds DISK-FAULT while it should
+not take over (:mod:`.handover`)::
 
-    REPLCONF ACK <offset> LEASE <number>
+    REPLCONF ACK <offset> [DISK-FAULT 1] LEASE <number>
 """
 
 from __future__ import annotations
@@ -21,9 +23,11 @@ from sentrio.node.protocol.resp import encode_request
 FRAME: Final = b"SYNCFRAME"
 LEASE: Final = b"LEASE"
 RECORD: Final = b"RECORD"
+TAKEOVER: Final = b"TAKEOVER"
+DISK_FAULT: Final = b"DISK-FAULT"
 NO_LEASE: Final = -1  # in place of the number, if there is no LEASE
 
 
 def encode_frame(kind: bytes, value: bytes) -> bytes:
-    """Return a LEASE or RECORD frame."""
+    """Return a LEASE, RECORD or TAKEOVER frame."""
     return encode_request([FRAME, kind, value])

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from sentrio.node.persistence.aof import ON
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.replication.stream import StreamError
-from sentrio.node.replication.sync.frames import LEASE, NO_LEASE, RECORD
+from sentrio.node.replication.sync.frames import LEASE, NO_LEASE, RECORD, TAKEOVER
 from sentrio.node.replication.sync.introduction import Introduction
 from sentrio.node.replication.sync.machine.codec import decode, encode
 from sentrio.node.replication.sync.machine.record import Record
@@ -23,7 +23,8 @@ if TYPE_CHECKING:
 class SyncReplicaSide:
     """Tells the machine what happens to the link, and the link what it may acknowledge.
 
-    ``lease`` is the number for acknowledgements (:mod:`.frames`), or NO_LEASE.
+    ``lease`` is the number for acknowledgements (:mod:`.frames`), or NO_LEASE. They also report
+    ``has_disk_fault``.
     """
 
     def __init__(
@@ -36,6 +37,7 @@ class SyncReplicaSide:
     ) -> None:
         self.sync = sync
         self.lease = NO_LEASE
+        self.has_disk_fault = False
         self._config = sync.engine.config
         self._role = role
         self._history = history
@@ -120,6 +122,9 @@ class SyncReplicaSide:
                 raise StreamError(f"malformed record: {error}") from None
             with self.sync.event():
                 machine.learn(record, self.sync.now())
+        elif frame[1] == TAKEOVER and not self.sync.handover.has_recent_fault(self.sync.now()):
+            self.sync.log("notice", "The master's disk has a fault. This replica takes over.")
+            self.sync.request_promotion()
 
     def _on_aof_progress(self) -> None:
         machine = self.sync.active_machine
@@ -127,9 +132,10 @@ class SyncReplicaSide:
             self.sync.poke()
 
     def _update(self) -> None:
-        was_eligible = self.lease != NO_LEASE
+        reported = (self.lease != NO_LEASE, self.has_disk_fault)
+        self.has_disk_fault = self.sync.handover.has_recent_fault(self.sync.now())
         self.lease = self._granted if self._is_eligible() else NO_LEASE
-        if was_eligible != (self.lease != NO_LEASE):
+        if reported != (self.lease != NO_LEASE, self.has_disk_fault):
             self._control.acknowledge()
 
     def _is_eligible(self) -> bool:

@@ -30,7 +30,7 @@ from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import Error, encode_error
 from sentrio.node.replication.feed import Feed
 from sentrio.node.replication.replica import ONLINE, Replica
-from sentrio.node.replication.sync.frames import LEASE, encode_frame
+from sentrio.node.replication.sync.frames import DISK_FAULT, LEASE, encode_frame
 from sentrio.node.replication.sync.machine.commit import CommitPoint
 from sentrio.node.replication.sync.refusals import UNCONFIRMED, refuse
 from sentrio.node.server.confirmer import Confirmer
@@ -178,6 +178,7 @@ class ReplyQueue(Confirmer):
         if offset is None or lease is None:
             progress.is_eligible = False
             return not progress.is_required
+        progress.has_disk_fault = len(argv) > 5 and argv[-4] == DISK_FAULT
         commit.acknowledge(progress, offset, lease)
         self._request_lease(commit, replica)
         self.release()

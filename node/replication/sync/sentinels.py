@@ -78,7 +78,8 @@ class SentinelConnections:
             config.text("sync-sentinel-user"), config.text("sync-sentinel-pass")
         )
         network = self._server.tls.to_masters
-        connection = AsyncConnection(network, parse_address(sentinel), credentials, TIMEOUT_SECONDS)
+        address, source = parse_address(sentinel), config.text("bind-source-addr")
+        connection = AsyncConnection(network, address, credentials, TIMEOUT_SECONDS, source=source)
         with mailbox.scope, closing(connection):
             while True:
                 await mailbox.is_filled.wait()

@@ -1,11 +1,13 @@
-"""Failovers of a master with an in-sync set: detection, selection, retries and the backoff."""
+"""Failovers of a master with an in-sync set: detection, selection and retries."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 
 import pytest
 
+from sentrio.node.replication.sync.machine.messages import Ballot, Report, VoteRequest
 from sentrio.sentinel.machine.machine import CommandRefused
 from sentrio.sentinel.machine.state import S_DOWN, InstanceAddress
 from tests.unit.sentinel.stage import IP, MASTER, Stage, master_info, replica_info, run_id
@@ -146,96 +148,51 @@ def test_a_master_that_answers_again_during_the_election_stays() -> None:
     assert stage.take_commands(1001) == []
 
 
-def replace_slow_master(stage: SyncStage, successor: int, epoch: int, *, restarts: bool) -> int:
-    """Let the master be silent until it is replaced. Return how long it took to be down."""
-    old = stage.master.address.port
-    stage.silent.add(old)
-    taken = measure_detection(stage)
-    stage.promote(successor, epoch)
-    stage.silent.clear()
-    stage.set_replica(old, successor, epoch=epoch)
-    if restarts:
-        stage.infos[old] = stage.infos[old].replace(run_id(old), "f" * 40)
-    stage.machine.links.drop(stage.replica(old).link)
-    stage.run(1000)
-    return taken
+def report_executing(stage: SyncStage, port: int, milliseconds: int) -> None:
+    """Let a server report for so long that it is executing a request."""
+    for _ in range(milliseconds // 200):
+        stage.machine.note_stall(run_id(port), None, stage.now)
+        stage.run(200)
 
 
-def test_the_successor_of_a_slow_master_gets_more_time_for_a_while() -> None:
+def test_a_silent_master_is_not_down_while_it_reports_that_it_is_executing() -> None:
     stage = SyncStage(1001)
-    assert replace_slow_master(stage, 1001, 3, restarts=False) < DOWN_AFTER_MS + 1100
-    assert "+failover-backoff" in stage.names_of_events()
-    assert replace_slow_master(stage, MASTER, 4, restarts=False) > 2 * DOWN_AFTER_MS
-    assert replace_slow_master(stage, 1001, 5, restarts=False) > 4 * DOWN_AFTER_MS
-    assert replace_slow_master(stage, MASTER, 6, restarts=False) < 8 * DOWN_AFTER_MS + 1100
-    stage.run(60_000)
-    assert replace_slow_master(stage, 1001, 7, restarts=False) < DOWN_AFTER_MS + 1100
-
-
-def test_a_slow_master_that_returns_after_a_second_failover_causes_a_backoff() -> None:
-    stage = SyncStage(1001, 1002)
-    for old, new, epoch in ((MASTER, 1001, 3), (1001, 1002, 4)):
-        stage.silent.add(old)
-        measure_detection(stage)
-        stage.promote(new, epoch)
-    stage.silent.remove(MASTER)
-    stage.machine.links.drop(stage.replica(MASTER).link)
-    stage.run(1000)
-    assert "+failover-backoff" in stage.names_of_events()
-
-
-def report_command_time(stage: SyncStage, port: int, milliseconds: int) -> None:
-    """Let a node report how long it has spent executing commands since its start."""
-    stage.infos[port] += f"eventloop_duration_cmd_sum:{milliseconds * 1000}\r\n"
-
-
-@pytest.mark.parametrize(("busy_ms", "backs_off"), [(50, False), (DOWN_AFTER_MS, True)])
-def test_a_master_that_was_cut_off_or_paused_causes_no_backoff(
-    busy_ms: int, backs_off: bool
-) -> None:
-    stage = SyncStage(1001)
-    report_command_time(stage, MASTER, 90_000)
-    stage.run(11_000)
     stage.silent.add(MASTER)
-    measure_detection(stage)
-    stage.promote(1001, 3)
-    stage.silent.clear()
-    stage.set_replica(MASTER, 1001, epoch=3)
-    report_command_time(stage, MASTER, 90_000 + busy_ms)
-    stage.machine.links.drop(stage.replica(MASTER).link)
-    stage.run(1000)
-    stage.silent.add(1001)
-    assert (measure_detection(stage) > 2 * DOWN_AFTER_MS) == backs_off
+    report_executing(stage, MASTER, 4 * DOWN_AFTER_MS)
+    assert "+sdown" not in stage.names_of_events()
+    assert measure_detection(stage) <= DOWN_AFTER_MS
 
 
-@pytest.mark.parametrize(("busy_ms", "is_prolonged"), [(50, False), (DOWN_AFTER_MS, True)])
-def test_only_slow_commands_prolong_the_backoff(busy_ms: int, is_prolonged: bool) -> None:
+def test_the_reports_of_another_server_do_not_excuse_a_master() -> None:
     stage = SyncStage(1001)
-    replace_slow_master(stage, 1001, 3, restarts=False)
-    report_command_time(stage, 1001, 0)
-    stage.run(35_000)
-    stage.silent.add(1001)
-    stage.run(DOWN_AFTER_MS + 2000)
-    stage.silent.clear()
-    stage.set_master(1001, "serving", 3, 3)
-    report_command_time(stage, 1001, busy_ms)
-    stage.machine.links.drop(stage.master.link)
-    stage.run(25_000)
-    stage.silent.add(1001)
-    assert (measure_detection(stage) > 2 * DOWN_AFTER_MS) == is_prolonged
+    stage.silent.add(MASTER)
+    report_executing(stage, 1001, DOWN_AFTER_MS + 1200)
+    assert stage.master.has(S_DOWN)
 
 
-def test_the_backoff_does_not_delay_the_failover_of_a_killed_master() -> None:
+def test_a_master_that_is_killed_while_executing_is_replaced_without_waiting() -> None:
     stage = SyncStage(1001)
-    replace_slow_master(stage, 1001, 3, restarts=False)
+    stage.silent.add(MASTER)
+    report_executing(stage, MASTER, 2 * DOWN_AFTER_MS)
     stage.crash_master()
     assert measure_detection(stage) <= 10
 
 
-def test_a_silent_master_that_has_restarted_causes_no_backoff() -> None:
+@pytest.mark.parametrize("is_reachable", [True, False])
+def test_the_last_replica_is_removed_only_after_a_reply_on_a_new_connection(
+    is_reachable: bool,
+) -> None:
     stage = SyncStage(1001)
-    replace_slow_master(stage, 1001, 3, restarts=True)
-    assert replace_slow_master(stage, MASTER, 4, restarts=True) < DOWN_AFTER_MS + 1100
+    record = stage.master.record
+    assert record is not None
+    alone = replace(record, epoch=3, members=record.members[:1])
+    run = record.members[0].run
+    request = VoteRequest(SHARD, record, Report("n", run, 2, True, 1, 0), Ballot(1, run), alone)
+    if not is_reachable:
+        stage.up.remove(MASTER)  # the open connections go on working
+    assert not stage.machine.admit_ballot(request, stage.now)
+    stage.run(50)
+    assert stage.machine.admit_ballot(request, stage.now) == is_reachable
 
 
 # Selection.

@@ -27,6 +27,7 @@ class Progress:
         "asked",
         "has_replied",
         "is_eligible",
+        "has_disk_fault",
         "is_required",
         "is_connected",
         "is_lagging",
@@ -48,6 +49,7 @@ class Progress:
         self.asked = 0
         self.has_replied = False  # since the last review of the in-sync set
         self.is_eligible = True  # it is willing and able to be a member
+        self.has_disk_fault = False  # as it has last reported
         self.is_required = False  # replies wait for it
         self.is_connected = False
         self.is_lagging = False

@@ -76,6 +76,14 @@ class Vote:
 
 
 @dataclass(frozen=True, slots=True)
+class Runaway:
+    """A router's request in which a master was stuck: its stream's tag, and its reply's index."""
+
+    stream: int
+    index: int
+
+
+@dataclass(frozen=True, slots=True)
 class VoteResponse:
     """A sentinel's response.
 
@@ -83,6 +91,7 @@ class VoteResponse:
     reports     those of the shard's nodes that are in contact with it
     monitored   the run ID (``run_id`` in INFO) of the master that it monitors under the shard's
                 name; "" if that is unknown, and None if it monitors no master of that name
+    runaway     the last one that a master of the shard has reported
     """
 
     shard: str
@@ -90,3 +99,4 @@ class VoteResponse:
     vote: Vote
     reports: tuple[Report, ...]
     monitored: str | None = None
+    runaway: Runaway | None = None

@@ -1,0 +1,104 @@
+"""A master whose disk is full, failing or stalled hands its role over to a member.
+
+The master postpones new requests, waits for the replies that it still owes, and then sends the
+member a TAKEOVER frame. The member proposes itself, as it does at a sentinel's request. The
+postponed requests are then redirected, so clients of a router see no error.
+
+Members report their own disk faults in their acknowledgements. If no member has a working disk, the
+master keeps its role, and refuses writes with MISCONF.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from sentrio.node.engine.guards import STAGE_DISK
+from sentrio.node.replication.replica import ONLINE
+from sentrio.node.replication.sync.frames import TAKEOVER, encode_frame
+
+if TYPE_CHECKING:
+    from sentrio.node.engine.engine import Engine
+    from sentrio.node.persistence.aof_writer import AofWriter
+    from sentrio.node.replication.feed import Feed
+    from sentrio.node.replication.replica import Replica
+    from sentrio.node.replication.sync.machine.in_sync_set import InSyncSet
+
+# An fsync that takes this long is a stall. Soon after, the next write may block the server.
+MIN_STALL_MS: Final = 1_500
+# For this long after a slow fsync, a replica reports a fault. Nodes that share one slow disk would
+# otherwise pass the role back and forth.
+STALL_MEMORY_MS: Final = 10_000
+DRAIN_TIMEOUT_MS: Final = 500  # for the replies that the master owes
+HANDOVER_TIMEOUT_MS: Final = 2_500  # less than requests can be postponed
+RETRY_MS: Final = 10_000  # from the start of a handover that has failed to the next
+
+
+class DiskHandover:
+    """Judges the node's disk, and leads a master's handover. Times are the machine's."""
+
+    def __init__(self, engine: Engine, feed: Feed, writer: AofWriter) -> None:
+        self.is_active = False  # new requests for data must wait
+        self._engine = engine
+        self._feed = feed
+        self._writer = writer
+        self._began_at = -RETRY_MS
+        self._is_requested = False  # the frame has been sent
+        self._attempts = 0  # of this master. Each asks another member.
+        self._slow_at = -STALL_MEMORY_MS  # when an fsync was last found to be slow
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether an fsync has been running for so long that any use of the disk may block."""
+        return self._writer.measure_sync_ms() >= self._read_stall_limit()
+
+    def has_recent_fault(self, now: int) -> bool:
+        """Return whether this node should not take over from a master with a faulty disk."""
+        if 2 * self._writer.measure_sync_ms() >= self._read_stall_limit():
+            self._slow_at = now
+        return self._engine.guards.has_stage(STAGE_DISK) or now - self._slow_at < STALL_MEMORY_MS
+
+    def _read_stall_limit(self) -> int:
+        return max(MIN_STALL_MS, self._engine.config.integer("sync-replica-timeout"))
+
+    def begin_if_needed(self, in_sync: InSyncSet, now: int) -> None:
+        """Begin a handover if the master's disk has a fault, and a member's has none."""
+        has_failed = self._engine.guards.has_stage(STAGE_DISK)
+        if now - self._began_at < RETRY_MS or not (has_failed or self.is_stalled):
+            return
+        if self._list_successors(in_sync):
+            self.is_active = True
+            self._is_requested = False
+            self._began_at = now
+            fault = "cannot be written" if has_failed else "has stalled"
+            self._engine.log.warning(f"The disk {fault}. This master hands its role over.")
+
+    def advance(self, in_sync: InSyncSet, owes_replies: bool, now: int) -> None:
+        """Take the next step of a handover, or give it up."""
+        age = now - self._began_at
+        if not self.is_active:
+            return
+        if age >= HANDOVER_TIMEOUT_MS:
+            self.is_active = False
+            self._engine.log.warning("No replica has taken over. This node stays the master.")
+        elif not self._is_requested and (not owes_replies or age >= DRAIN_TIMEOUT_MS):
+            if successors := self._list_successors(in_sync):
+                successors[self._attempts % len(successors)].push(encode_frame(TAKEOVER, b""))
+                self._is_requested = True
+                self._attempts += 1
+
+    def reset(self) -> None:
+        """Forget any handover, because the node is no longer the master."""
+        self.is_active = False
+        self._began_at = -RETRY_MS
+        self._attempts = 0
+
+    def _list_successors(self, in_sync: InSyncSet) -> list[Replica]:
+        return [
+            replica
+            for replica in self._feed.online
+            if replica.state == ONLINE
+            and (progress := replica.progress) is not None
+            and in_sync.record.find((progress.member.run,))
+            and progress.is_eligible
+            and not (progress.is_lagging or progress.has_disk_fault)
+        ]

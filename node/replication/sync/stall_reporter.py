@@ -1,0 +1,120 @@
+"""The process that speaks for a master which is held up (:mod:`.stalls`).
+
+Its standard input has its settings, as a line of JSON, and then the samples of
+:mod:`sentrio.node.system.stall_watch`. It imports little, because it must start within moments.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import sys
+import threading
+from pathlib import Path
+from queue import SimpleQueue
+from typing import TYPE_CHECKING, Any, Final, Literal
+
+from sentrio.node.client.address import parse_address
+from sentrio.node.client.blocking import BlockingConnection
+from sentrio.node.client.errors import ErrorReply
+from sentrio.node.client.login import Credentials
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
+
+# A master is working if it has used so much processor time within so long. Polling uses less.
+MIN_WORK_MS: Final = 10
+WORK_VALIDITY_MS: Final = 1_000
+TIMEOUT_SECONDS: Final = 5.0
+
+ThreadState = Literal["runnable", "sleeping", "blocked"]
+"""A thread is blocked while it waits for a lock or for the disk, and sleeping in any other wait."""
+
+
+class StallJudge:
+    """Turns the samples of a master with this ``run_id`` into requests for its sentinels.
+
+    >>> judge = StallJudge("r", limit_ms=1000)
+    >>> judge.judge(b"200 190 7 3", "runnable")
+    ['SENTINEL', 'SYNC-STALL', 'r', 'EXECUTING']
+    >>> judge.judge(b"1000 990 7 3", "runnable")
+    ['SENTINEL', 'SYNC-STALL', 'r', 'RUNAWAY', '7', '3']
+    """
+
+    def __init__(self, run_id: str, limit_ms: int) -> None:
+        self._head = ["SENTINEL", "SYNC-STALL", run_id]
+        self._limit_ms = limit_ms
+        self._stalled_ms = 0  # in the last sample
+        # The processor time when the master was last seen working, and until when that counts.
+        self._cpu_ms = 0
+        self._working_until_ms = 0
+
+    def judge(self, sample: bytes, state: ThreadState) -> list[str]:
+        """Return the request to send, or [] if the sentinels are to hear nothing."""
+        stalled_ms, cpu_ms, stream, index = map(int, sample.split())
+        if stalled_ms <= self._stalled_ms or cpu_ms < self._cpu_ms:
+            self._cpu_ms = self._working_until_ms = 0  # another stall has begun
+        self._stalled_ms = stalled_ms
+        if cpu_ms - self._cpu_ms >= MIN_WORK_MS:
+            self._cpu_ms, self._working_until_ms = cpu_ms, stalled_ms + WORK_VALIDITY_MS
+        is_working = stalled_ms < self._working_until_ms or state == "runnable"
+        if stalled_ms < self._limit_ms and (is_working or (stream and state == "sleeping")):
+            return [*self._head, "EXECUTING"]
+        return [*self._head, "RUNAWAY", str(stream), str(index)] if stream > 0 else []
+
+
+def read_thread_state(folder: Path) -> ThreadState:
+    """Return the state of the thread that a folder of /proc describes. Without one, "sleeping"."""
+    try:
+        letter = (folder / "stat").read_bytes().rpartition(b")")[2].split()[0]
+        if letter == b"R":
+            return "runnable"
+        if letter == b"D" or b"futex" in (folder / "wchan").read_bytes():
+            return "blocked"
+    except (OSError, IndexError):
+        pass
+    return "sleeping"
+
+
+def _make_tls_context(settings: dict[str, Any]) -> SSLContext:
+    from sentrio.node.system import tls  # it takes longer to import than all the rest
+
+    return tls.make_context(
+        is_server=False,
+        certificate=tls.Certificate(*settings["certificate"]),
+        authority_file=settings["authority"][0],
+        authority_folder=settings["authority"][1],
+        algorithms=tls.Algorithms(*settings["algorithms"]),
+    )
+
+
+def _forward(requests: SimpleQueue[list[str]], connection: BlockingConnection) -> None:
+    """Send the newest request to one sentinel, again and again."""
+    while True:
+        request = requests.get()
+        if requests.empty():
+            with contextlib.suppress(OSError, ErrorReply):
+                connection.call(*request)
+
+
+def main() -> None:
+    """Report until the input ends."""
+    settings = json.loads(sys.stdin.buffer.readline())
+    credentials = Credentials(*settings["credentials"])
+    context = _make_tls_context(settings["tls"]) if settings["tls"] else None
+    queues: list[SimpleQueue[list[str]]] = []
+    for address in map(parse_address, settings["sentinels"]):
+        queues.append(SimpleQueue())
+        connection = BlockingConnection(
+            address, credentials, TIMEOUT_SECONDS, tls=context, source=settings["source"]
+        )
+        threading.Thread(target=_forward, args=(queues[-1], connection), daemon=True).start()
+    judge = StallJudge(settings["run_id"], settings["limit_ms"])
+    for sample in sys.stdin.buffer:
+        if request := judge.judge(sample, read_thread_state(Path(settings["thread"]))):
+            for requests in queues:
+                requests.put(request)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,81 @@
+"""A master shows the sentinels that it is busy, not dead.
+
+A long request keeps the server from answering PING. Its stall watch
+(:mod:`sentrio.node.system.stall_watch`) notices that, and the reporter (:mod:`.stall_reporter`)
+sends the sentinels ``SENTINEL SYNC-STALL <run ID> EXECUTING``, which they count as a reply. A long
+script does not hold up the server, which simply goes on answering their PINGs.
+
+Both end after ``sync-busy-timeout``, and the master is replaced as any silent one is. A stopped
+process reports nothing, and one that is blocked on a lock or its disk does not count as executing.
+
+If the master is stuck in a router's request, the reporter names that request as a *runaway*. The
+sentinels pass this on to the successor, which tells the router to fail the request instead of
+sending it again. No promise about the data depends on any of these reports.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+import threading
+from typing import TYPE_CHECKING, Final
+
+from sentrio.node.server.tls import DIRECTIVES as TLS_DIRECTIVES
+from sentrio.node.system.files import explain
+
+if TYPE_CHECKING:
+    from sentrio.node.replication.sync.machine.messages import Runaway
+    from sentrio.node.server.server import Server
+
+# With -P, Python imports nothing from the working directory, in which the node keeps its data.
+REPORTER_ARGUMENTS: Final = (b"-P", b"-m", b"sentrio.node.replication.sync.stall_reporter")
+
+
+class StallReports:
+    """Keeps the stall watch running while the node is its shard's master.
+
+    ``runaways`` has the last one that each sentinel has passed on, by its address.
+    """
+
+    def __init__(self, server: Server, connection_directives: tuple[str, ...]) -> None:
+        self.runaways: dict[str, Runaway] = {}
+        self._server = server
+        self._is_running = False
+        directives = (*connection_directives, *TLS_DIRECTIVES, "sync-busy-timeout")
+        server.config.on_change(directives, self._configure)
+
+    def start(self) -> None:
+        """Report stalls from now on, with the current settings."""
+        server = self._server
+        config = server.config
+        limit_ms = config.integer("sync-busy-timeout")
+        settings = {
+            "run_id": server.run_id,
+            "limit_ms": limit_ms,
+            "thread": f"/proc/{os.getpid()}/task/{threading.get_native_id()}",
+            "sentinels": config.values("sync-sentinels"),
+            "credentials": [config.text("sync-sentinel-user"), config.text("sync-sentinel-pass")],
+            "source": config.text("bind-source-addr"),
+            "tls": server.tls.describe_client() if config.boolean("tls-replication") else None,
+        }
+        self._is_running = True
+        server.engine.suspension.sentinel_grace_ns = limit_ms * 1_000_000
+        command = (os.fsencode(sys.executable), *REPORTER_ARGUMENTS)
+        try:
+            server.stall_watch.start(command, json.dumps(settings).encode() + b"\n")
+        except OSError as error:
+            server.log.warning(
+                f"Can't watch for long requests: {explain(error)}. The sentinels will take one for "
+                "a failure. Raise the limits on threads and open files."
+            )
+
+    def stop(self) -> None:
+        """Report no more stalls."""
+        self._is_running = False
+        self._server.engine.suspension.sentinel_grace_ns = 0
+        self._server.stall_watch.stop()
+
+    def _configure(self) -> None:
+        if self._is_running:
+            self.start()

@@ -1,0 +1,63 @@
+"""Each gray failure once, and proof that the liveness check notices a missing remedy."""
+
+from __future__ import annotations
+
+import pytest
+
+from sentrio.node.engine.suspension import Suspension
+from sentrio.node.replication.sync.handover import DiskHandover
+from sentrio.node.replication.sync.machine.probation import Probation
+from sentrio.sentinel.machine import machine
+from sentrio.sentinel.machine.machine import SentinelMachine
+from sentrio.sentinel.machine.records import RecordFollower
+from tests.simulation.gray import FAULTS, run_gray
+from tests.suites import long
+from tests.workload.platform import Broken
+
+# CI runs these faults without a router, and these with one.
+DIRECT = ("pause sentinels", "stalled master", "unreachable master", "long request", "long script")
+ROUTED = ("deadlock",)
+
+
+def find_seed(fault: str, turn: int) -> int:
+    """Return a seed with this fault. Odd turns have a cluster and a router."""
+    return turn * len(FAULTS) + list(FAULTS).index(fault)
+
+
+@pytest.mark.parametrize(
+    ("fault", "turn"),
+    [
+        (fault, turn) if fault in quick else long(fault, turn)
+        for turn, quick in enumerate((DIRECT, ROUTED))
+        for fault in FAULTS
+    ],
+)
+def test_the_shard_serves_again_in_time(fault: str, turn: int) -> None:
+    run_gray(find_seed(fault, turn), None)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("fault", "part", "name", "complaint"),
+    [
+        ("pause sentinels", machine, "has_in_sync_set", "has not served"),
+        ("step clocks", machine, "has_in_sync_set", "has not served"),
+        ("flapping replica", Probation, "is_running", "of the time"),
+        ("full master", DiskHandover, "begin_if_needed", "has not served|MISCONF"),
+        ("stalled master", DiskHandover, "begin_if_needed", "has kept its role"),
+        ("unreachable master", RecordFollower, "_probe_again", "has not served"),
+        ("long request", SentinelMachine, "note_stall", "failovers|has got"),
+        ("long script", Suspension, "_is_spared", "failovers|has got"),
+        ("starvation", SentinelMachine, "note_stall", "failovers"),
+    ],
+)
+def test_a_missing_remedy_is_found(
+    monkeypatch: pytest.MonkeyPatch, fault: str, part: object, name: str, complaint: str
+) -> None:
+    def run_seeds() -> None:
+        for turn in range(0, 40, 2):
+            run_gray(find_seed(fault, turn), None)
+
+    monkeypatch.setattr(part, name, lambda *_, **__: False)
+    with pytest.raises(Broken, match=complaint):
+        run_seeds()
