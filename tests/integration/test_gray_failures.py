@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
@@ -78,6 +77,7 @@ def count_failovers(group: Cluster | Sentinels) -> int:
 @contextmanager
 def start_cluster(module: str, busy_timeout_ms: int, shards: int = 1) -> Iterator[Cluster]:
     directives = {"loadmodule": module, "sync-busy-timeout": busy_timeout_ms, "appendonly": "yes"}
+    directives["cluster-node-timeout"] = 60_000
     with Cluster(shards=shards, directives=directives, sync_replication=True) as cluster:
         set_down_after(cluster)
         yield cluster
@@ -107,18 +107,36 @@ def test_a_request_that_stops_its_master_is_not_sent_again(
 ) -> None:
     if how == "deadlock" and sys.platform != "linux":
         pytest.skip("needs /proc")
-    with start_cluster(module, busy_timeout_ms) as cluster, ThreadPoolExecutor() as pool:
+    with start_cluster(module, busy_timeout_ms) as cluster:
         stuck = cluster.masters[0]
         try:
             with cluster.router.client(**NO_RETRIES) as client:
                 pipeline = client.pipeline(transaction=False)
                 pipeline.incr("k").execute_command(command, "k", how, 600).incr("k")
-                before, error, after = pool.submit(pipeline.execute, False).result()
+                before, error, after = pipeline.execute(raise_on_error=False)
         finally:
             stuck.kill()
         assert isinstance(error, ResponseError)
         assert "sync-busy-timeout" in str(error)
         assert (before, after) == (1, 2)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("command", ["HOLD.READ", "HOLD.WRITE"])
+def test_a_transaction_across_shards_that_stops_a_master_is_not_repeated(
+    module: str, command: str
+) -> None:
+    with start_cluster(module, 1_000, shards=2) as cluster:
+        stuck = cluster.master_of("a")
+        assert cluster.master_of("b") is not stuck
+        try:
+            with cluster.router.client(**NO_RETRIES) as client:
+                transaction = client.pipeline().execute_command(command, "a", "sleep", 600)
+                with pytest.raises(ResponseError, match="sync-busy-timeout"):
+                    transaction.get("b").execute()
+                assert (client.incr("a"), client.incr("b")) == (1, 1)
+        finally:
+            stuck.kill()
 
 
 @pytest.mark.long

@@ -58,14 +58,14 @@ class Writer:
         self._round = round
         self._tag = round.deployment.get_tags(round.shard)[0]
 
-    async def connect(self, patience: float) -> closing[AsyncConnection]:
+    async def connect(self, wait_seconds: float) -> closing[AsyncConnection]:
         """Return a connection to the router, or to the master that a sentinel names."""
         deployment = self._round.deployment
         router = deployment.router
         host = router.host if router else await deployment.locate(self._tag, self._round.draw)
         address = Address(host, deployment.platform.port)
         return closing(
-            AsyncConnection(deployment.platform.connector, address, Credentials(), patience)
+            AsyncConnection(deployment.platform.connector, address, Credentials(), wait_seconds)
         )
 
     async def send(self, command: str, name: str, *words: Word) -> Reply:

@@ -42,7 +42,7 @@ from sentrio.cluster.router.execution.key_patterns import KeyPatterns
 from sentrio.cluster.router.execution.masters import Masters
 from sentrio.cluster.router.planning.speculation import Mispredicted
 from sentrio.cluster.router.upstream.dispatcher import RETRY_DELAY_NS
-from sentrio.cluster.router.upstream.errors import DISCARDED, DROPPED, TIMED_OUT, UNBOUND
+from sentrio.cluster.router.upstream.errors import RUNAWAY_REQUEST, DISCARDED, DROPPED, TIMED_OUT, UNBOUND
 from sentrio.cluster.router.upstream.identity import Identity
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.request import Receiver, Request, RequestGroup
@@ -205,7 +205,11 @@ class Batch:
                 raise failure
             self._commits.clear()
             if isinstance(failure, StepRefused):
-                self._replies = [] if self.is_shared else [failure.wire]
+                if failure.wire == RUNAWAY_REQUEST:
+                    # Alone, the job at fault would stop the next master, too.
+                    self._replies = [failure.wire] * max(self._planned, 1)
+                else:
+                    self._replies = [] if self.is_shared else [failure.wire]
                 return
             self._driver.retries += 1
             conflicts += failure.is_conflict

@@ -44,7 +44,7 @@ from sentrio.cluster.router.upstream.errors import (
 )
 from sentrio.cluster.router.upstream.identity import Identity
 from sentrio.cluster.router.upstream.node import UpstreamNode
-from sentrio.cluster.router.upstream.overtaking import find_overtaken, is_administrative, may_write
+from sentrio.cluster.router.upstream.overtaking import find_overtaken, is_administrative, is_step, may_write
 from sentrio.cluster.router.upstream.pool import Hold, Pool, PoolDriver, Upstream
 from sentrio.cluster.router.upstream.request import (
     CUSTOM_ERROR_COMMANDS,
@@ -563,6 +563,12 @@ class Dispatcher(PoolDriver):
         # A node that is merely slow to answer may be running a script.
         is_outage = target.is_failed or (target.is_lost and not target.silent_since_ns)
         table = self.engine.table
+        # Only the shard knows whether a read has kept its master silent, and must not be repeated.
+        was_silent = self.engine.ended_ns - upstream.last_read_ns > DRAIN_TIMEOUT_NS
+        is_suspect = was_silent and len(upstream.stream) > 0
+        # A transaction keeps its locks until its step is answered, which needs a successor.
+        has_suspect_steps = is_suspect and target not in self.owners
+        must_ask = False
         index = upstream.received - 1
         uncertain: list[Request] = []
         sent: list[tuple[int, Request]] = []  # the others, each with the index of its last reply
@@ -570,22 +576,19 @@ class Dispatcher(PoolDriver):
             index += request.reply_count
             if not (upstream.stream or upstream.is_outdated):
                 is_uncertain = not request.is_retryable
-            elif may_write(table, request):
+            elif may_write(table, request) or (has_suspect_steps and is_step(request)):
                 is_uncertain = False
+                must_ask = True
             else:
                 is_uncertain = request.pinned or is_administrative(table, request)
+                must_ask |= is_suspect and not is_uncertain and _is_bound_to_shard(request)
             if is_uncertain:
                 uncertain.append(request)
             else:
                 sent.append((index, request))
         upstream.executed_while_stopped += uncertain
         repeatable: list[Request] = []
-        # Only the shard knows whether a read has kept its master silent, and must not be repeated.
-        was_silent = self.engine.ended_ns - upstream.last_read_ns > DRAIN_TIMEOUT_NS
-        if upstream.stream and any(
-            may_write(table, request) or (was_silent and _is_bound_to_shard(request))
-            for _, request in sent
-        ):
+        if upstream.stream and must_ask:
             self._recover(upstream, sent)
         else:
             repeatable = [each for each, _ in upstream.refused] + [each for _, each in sent]

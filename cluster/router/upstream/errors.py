@@ -16,6 +16,7 @@ DROPPED: Final = (
     b"a shard had no master\r\n"
 )
 RUNAWAY: Final = encode_error(refusals.RUNAWAY_SCRIPT)
+RUNAWAY_REQUEST: Final = encode_error(refusals.RUNAWAY_REQUEST)
 TOO_MANY_SLOW_READS: Final = encode_error(refusals.TOO_MANY_SLOW_READS)
 CONNECTION_KEEPS_CLOSING: Final = encode_error(refusals.CONNECTION_KEEPS_CLOSING)
 # Stands for a reply that was not kept, because no client will get it.

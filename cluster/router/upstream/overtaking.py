@@ -7,10 +7,14 @@ reads (:mod:`.connection`).
 
 from __future__ import annotations
 
+from typing import Final
+
 from sentrio.cluster.router.upstream.request import Request, Sender
 from sentrio.node.engine.command import ADMIN, BLOCKING, MAY_REPLICATE, READONLY, Command
 from sentrio.node.engine.command_table import CommandTable
 from sentrio.node.engine.reply_marks import ACCESS_WRITE
+
+STEP_NAMES: Final = (b"TRANSACTION", b"TRANSACTION_RO")
 
 
 def find_overtaken(
@@ -54,6 +58,13 @@ def may_write(table: CommandTable, request: Request) -> bool:
             if not request.is_retryable or command.flags & BLOCKING:
                 return True
     return False
+
+
+def is_step(request: Request) -> bool:
+    """Return whether a request is a step of a distributed transaction, other than its commit."""
+    argv = request.argv
+    is_awaited = request.pinned and request.receiver is not None
+    return is_awaited and len(argv) > 1 and argv[0] == b"CLUSTER" and argv[1] in STEP_NAMES
 
 
 def is_administrative(table: CommandTable, request: Request) -> bool:

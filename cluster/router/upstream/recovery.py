@@ -17,12 +17,13 @@ from sentrio.cluster.router.upstream.dispatcher import MAX_CONNECTION_LOSSES, Di
 from sentrio.cluster.router.upstream.errors import (
     CONNECTION_KEEPS_CLOSING,
     OVERTAKEN,
+    RUNAWAY_REQUEST,
     UNBOUND,
     UNCERTAIN,
 )
 from sentrio.cluster.router.upstream.identity import Identity
 from sentrio.cluster.router.upstream.node import UpstreamNode
-from sentrio.cluster.router.upstream.overtaking import find_overtaken, may_write
+from sentrio.cluster.router.upstream.overtaking import find_overtaken, is_step, may_write
 from sentrio.cluster.router.upstream.pool import Pool, Upstream
 from sentrio.cluster.router.upstream.request import Callback, Request
 from sentrio.node.protocol.replies import ERROR
@@ -182,7 +183,8 @@ class Recovery:
             if wire is not None:
                 replies[request] = wire
         repeated = self._refused + [each for _, each in self._sent if each not in replies]
-        executed = self._upstream.executed_while_stopped + list(replies)
+        executed = [each for each, wire in replies.items() if wire != RUNAWAY_REQUEST]
+        executed += self._upstream.executed_while_stopped
         overtaken = find_overtaken(dispatcher.engine.table, repeated, executed)
         dispatcher.origin = self._upstream.process
         for request, wire in replies.items():
@@ -208,6 +210,9 @@ class Recovery:
         """Return a request's reply, or None if it may be sent again."""
         first = last - request.reply_count + 1
         wire = records.get(last)
+        if is_step(request):
+            # Its attempt has ended with the master. What matters is whether another may begin.
+            return wire if wire == RUNAWAY_REQUEST else UNCERTAIN
         if wire and request.group is not None:
             request.group.replies = []
             for index in range(first, last + 1):
