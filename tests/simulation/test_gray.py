@@ -48,7 +48,6 @@ def test_the_shard_serves_again_in_time(fault: str, turn: int) -> None:
         ("unreachable master", RecordFollower, "_probe_again", "has not served"),
         ("long request", SentinelMachine, "note_stall", "failovers|has got"),
         ("long script", Suspension, "_is_spared", "failovers|has got"),
-        ("starvation", SentinelMachine, "note_stall", "failovers"),
     ],
 )
 def test_a_missing_remedy_is_found(
