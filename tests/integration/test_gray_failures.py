@@ -21,8 +21,10 @@ from sentrio.testing import Cluster, Sentinels, ServerProcess, scale_timeout, wa
 from tests.suites import long
 from tests.wire import Client, ask
 
-DOWN_AFTER_MS: Final = 1_500
-LONG_SECONDS: Final = 4  # more than the timeout and the second between two PINGs
+DOWN_AFTER_MS: Final = round(scale_timeout(2) * 1000)
+LONG_SECONDS: Final = (
+    DOWN_AFTER_MS // 1000 + 3
+)  # more than the timeout and the second between two PINGs
 NO_RETRIES: Final = {"retry": Retry(NoBackoff(), 0), "socket_timeout": scale_timeout(60)}
 MODULE: Final = '''
 import ctypes, threading, time

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from sentrio.node.engine.suspension import Suspension
 from sentrio.node.replication.sync.handover import DiskHandover
 from sentrio.node.replication.sync.machine.probation import Probation
+from sentrio.node.replication.sync.stalls import StallReports
 from sentrio.sentinel.machine import machine
 from sentrio.sentinel.machine.machine import SentinelMachine
 from sentrio.sentinel.machine.records import RecordFollower
@@ -47,7 +47,7 @@ def test_the_shard_serves_again_in_time(fault: str, turn: int) -> None:
         ("stalled master", DiskHandover, "begin_if_needed", "has kept its role"),
         ("unreachable master", RecordFollower, "_probe_again", "has not served"),
         ("long request", SentinelMachine, "note_stall", "failovers|has got"),
-        ("long script", Suspension, "_is_spared", "failovers|has got"),
+        ("long script", StallReports, "start", "failovers|has got"),
     ],
 )
 def test_a_missing_remedy_is_found(

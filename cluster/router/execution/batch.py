@@ -42,7 +42,13 @@ from sentrio.cluster.router.execution.key_patterns import KeyPatterns
 from sentrio.cluster.router.execution.masters import Masters
 from sentrio.cluster.router.planning.speculation import Mispredicted
 from sentrio.cluster.router.upstream.dispatcher import RETRY_DELAY_NS
-from sentrio.cluster.router.upstream.errors import RUNAWAY_REQUEST, DISCARDED, DROPPED, TIMED_OUT, UNBOUND
+from sentrio.cluster.router.upstream.errors import (
+    DISCARDED,
+    DROPPED,
+    RUNAWAY_REQUEST,
+    TIMED_OUT,
+    UNBOUND,
+)
 from sentrio.cluster.router.upstream.identity import Identity
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.request import Receiver, Request, RequestGroup

@@ -44,7 +44,12 @@ from sentrio.cluster.router.upstream.errors import (
 )
 from sentrio.cluster.router.upstream.identity import Identity
 from sentrio.cluster.router.upstream.node import UpstreamNode
-from sentrio.cluster.router.upstream.overtaking import find_overtaken, is_administrative, is_step, may_write
+from sentrio.cluster.router.upstream.overtaking import (
+    find_overtaken,
+    is_administrative,
+    is_step,
+    may_write,
+)
 from sentrio.cluster.router.upstream.pool import Hold, Pool, PoolDriver, Upstream
 from sentrio.cluster.router.upstream.request import (
     CUSTOM_ERROR_COMMANDS,
