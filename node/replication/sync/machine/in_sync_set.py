@@ -123,10 +123,10 @@ class InSyncSet:
                 is_outlier = any(each in punctual for each in others)
                 self._note_delay(progress, elapsed if is_outlier else 0, timeout, excused, now)
             probation = self._probations.get(progress.member.node)
-            if probation is not None and not is_needed:
-                progress.is_lagging |= probation.is_running(
-                    timeout, now, is_only_replica=not others
-                )
+            if probation is not None and is_needed:
+                probation.end()
+            elif probation is not None:
+                progress.is_lagging |= probation.is_running(now, is_only_replica=not others)
             if not self.is_listed(run):
                 if not progress.is_connected:
                     del self.replicas[run]

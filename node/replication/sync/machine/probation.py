@@ -22,16 +22,17 @@ class Probation:
 
     >>> probation = Probation()
     >>> probation.strike(timeout=1000, now=5_000)
-    >>> probation.is_running(1000, 5_000, is_only_replica=False)
+    >>> probation.is_running(5_000, is_only_replica=False)
     False
     >>> probation.strike(timeout=1000, now=7_000)
-    >>> [probation.is_running(1000, now, is_only_replica=False) for now in (16_999, 17_000)]
+    >>> [probation.is_running(now, is_only_replica=False) for now in (16_999, 17_000)]
     [True, False]
     """
 
     def __init__(self) -> None:
         self._strikes = 0
         self._struck_at = 0
+        self._timeout = 0  # at the last strike; 0: its probation has been ended
         self._delay = 0.0  # the sum of its short delays beyond the allowance, as of `_delayed_at`
         self._delayed_at = 0
 
@@ -41,6 +42,7 @@ class Probation:
             self._strikes = 0
         self._strikes = min(self._strikes + 1, len(PROBATION_TIMEOUTS))
         self._struck_at = now
+        self._timeout = timeout
 
     def add_delay(self, delay: int, timeout: int, now: int) -> None:
         """Record a delay that is too short for a strike. Enough of them begin a probation."""
@@ -52,9 +54,13 @@ class Probation:
             self.strike(timeout, now)
             self._strikes = max(self._strikes, 2)  # the first strike is free only for one delay
 
-    def is_running(self, timeout: int, now: int, *, is_only_replica: bool) -> bool:
+    def end(self) -> None:
+        """End the current probation. The strikes still count."""
+        self._timeout = 0
+
+    def is_running(self, now: int, *, is_only_replica: bool) -> bool:
         """Return whether the replica is to stay out of the in-sync set."""
         timeouts = PROBATION_TIMEOUTS[self._strikes - 1] if self._strikes else 0
         if is_only_replica:
             timeouts = min(timeouts, MAX_LONE_PROBATION_TIMEOUTS)
-        return now - self._struck_at < timeouts * timeout
+        return now - self._struck_at < timeouts * self._timeout

@@ -260,6 +260,15 @@ def test_the_probation_of_the_only_replica_is_short_and_is_forgotten() -> None:
     assert shard.run(1) == ["record a,b"]
 
 
+def test_a_greater_timeout_does_not_prolong_a_probation() -> None:
+    shard = Scenario.start_in_sync("ab")
+    pause_until_removed(shard)
+    shard.run(1)
+    pause_until_removed(shard)
+    shard["a"].machine.settings.replica_timeout = 600_000
+    assert shard.run(11) == ["record a,b"]
+
+
 def replay_long_write(shard: Scenario, seconds: float) -> list[str]:
     """Let b take as long for a write as its master has. Return what happens until it has ended."""
     in_sync = shard["a"].machine.in_sync
