@@ -37,6 +37,7 @@ MODULES: Final = PUBLISHED | {
     "scale": "bench.scale",
     "scripts": "bench.scripts",
     "search": "bench.search",
+    "sick-replica": "bench.sick_replica",
     "stalls": "bench.stalls",
     "tls": "bench.tls",
     "tracking": "bench.tracking",

@@ -51,7 +51,6 @@ class Roles:
         """Record what an instance reports about itself, and correct a wrong role or master."""
         machine = self._machine
         self._note_run_id(instance, info.run_id)
-        machine.backoff.note_info(instance, info.command_time)
         machine.records.note_status(instance, info.sync)
         if isinstance(instance, Master):
             instance.handover_state = info.failover_state
@@ -85,7 +84,7 @@ class Roles:
                 instance.conf_changed = machine.now
             event = "+role-change" if role == instance.kind else "-role-change"
             machine.emit_event("verbose", event, instance, f" new reported role is {role}")
-        if machine.tilt or isinstance(instance, Master):
+        if isinstance(instance, Master) or machine.is_tilted(instance.master):
             return
         if instance.master.cluster is None and machine.records.decides_roles(instance.master):
             return

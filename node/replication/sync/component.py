@@ -15,6 +15,7 @@ from sentrio.node.client.address import Address
 from sentrio.node.config import ConfigError
 from sentrio.node.config.replication import NO_SENTINELS
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.engine.guards import STAGE_DISK
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.reply_marks import ACCESS_WRITE
 from sentrio.node.persistence.aof import ON
@@ -22,12 +23,14 @@ from sentrio.node.persistence.aof_writer import ALWAYS
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
 from sentrio.node.replication.sync.availability import MAX_POSTPONEMENT_MS, Availability, SyncState
+from sentrio.node.replication.sync.handover import DiskHandover
 from sentrio.node.replication.sync.info import describe
 from sentrio.node.replication.sync.machine.machine import SyncMachine, SyncSettings
 from sentrio.node.replication.sync.machine.messages import VoteRequest, VoteResponse
 from sentrio.node.replication.sync.machine.state import SavedState, generate_id
 from sentrio.node.replication.sync.replies import ReplyQueue
 from sentrio.node.replication.sync.sentinels import SentinelConnections
+from sentrio.node.replication.sync.stalls import StallReports
 from sentrio.node.replication.sync.state_file import StateFile
 from sentrio.node.server.server import LoadFailed, ShutdownRequest
 from sentrio.node.services.clients.pause import BY_FAILOVER
@@ -49,11 +52,18 @@ REMOVAL_TIMEOUT_MS: Final = 2_000
 """How long replies wait beyond ``sync-replica-timeout``, for the sentinels to record a removal."""
 MAX_REVIEW_INTERVAL_SECONDS: Final = 0.2
 """While replies wait, whatever ``hz`` is. The machine takes long gaps for stalls of the process."""
+LONG_WRITE_MS: Final = 250
+"""More time in commands than fits between two ticks, unless one request is long."""
 STALLED: Final = (
     "a replica in its in-sync set is silent, and no majority of sync-sentinels records its "
     "removal, or the append-only file cannot be synced."
 )
-CONNECTION_DIRECTIVES: Final = ("sync-sentinels", "sync-sentinel-user", "sync-sentinel-pass")
+CONNECTION_DIRECTIVES: Final = (
+    "sync-sentinels",
+    "sync-sentinel-user",
+    "sync-sentinel-pass",
+    "bind-source-addr",
+)
 DIRECTIVES: Final = (
     *("sync-replication", "sync-master-name", "sync-replica-timeout", "sync-eligible"),
     *("min-sync-replicas", "replica-priority", "appendonly", "appendfsync"),
@@ -87,6 +97,8 @@ class SyncReplication(Component):
         self.in_sync: InSyncSet | None = None  # the machine's, once the node has taken over
         self.replies = ReplyQueue(self.engine, role, feed, aof.writer)
         self.availability = Availability(self.engine, role)
+        self.handover = DiskHandover(self.engine, feed, aof.writer)
+        self.stalls = StallReports(server, CONNECTION_DIRECTIVES)
         # Called when a replica's promotion has been recorded. One of them makes it a master.
         self.on_promotion: list[Callable[[], None]] = []
         self.on_take_over: list[Callable[[], None]] = []  # called before a new master serves
@@ -115,6 +127,9 @@ class SyncReplication(Component):
         self._state_since = 0
         self._logged_reason = ""  # why this master refuses requests, as last logged
         self._taken_over_at = 0
+        # The time spent in commands, and the offset of the last write, at the last event.
+        self._spent_ns = 0
+        self._written = 0
         # Requests that are executed again once a promotion has succeeded, with their arguments.
         self._awaiting_promotion: dict[Wait, list[bytes]] = {}
         # In a cluster: the shard's ID, this node's address, and whether it has or imports slots.
@@ -132,6 +147,7 @@ class SyncReplication(Component):
         self._config.on_change(CONNECTION_DIRECTIVES, self._sentinels.close)
         self._config.on_change(DIRECTIVES, self._configure)
         pause.on_change.append(self.poke)
+        self.engine.guards.on_add.append(self._note_guard)
         if self.is_enabled:
             self.availability.update(SyncState.LOADING, "", False)
 
@@ -384,7 +400,18 @@ class SyncReplication(Component):
             return
         with self.event():
             self._apply_settings(machine)
+            self._note_long_write(machine)
             machine.tick(self.now())
+
+    def _note_long_write(self, machine: SyncMachine) -> None:
+        """Tell the in-sync set if the writes since the last event will keep the replicas busy."""
+        if self.engine.suspension.is_active:
+            return  # a script's writes are logged at its end
+        spent_ns, written = self.engine.statistics.spent_ns, self._feed.written
+        duration = (spent_ns - self._spent_ns) // 1_000_000
+        if machine.in_sync is not None and written != self._written and duration >= LONG_WRITE_MS:
+            machine.in_sync.note_long_write(duration, self.now())
+        self._spent_ns, self._written = spent_ns, written
 
     def poll_soon(self) -> None:
         """Ask the sentinels for the record, because another node may have been promoted."""
@@ -392,9 +419,18 @@ class SyncReplication(Component):
             self.machine.request_poll()
             self._timer.cancel()
 
+    def _note_guard(self, stage: int) -> None:
+        """Begin a handover as soon as the disk has failed, before any write is refused for that."""
+        if stage == STAGE_DISK and self.machine is not None and self.in_sync is not None:
+            self.handover.begin_if_needed(self.in_sync, self.now())
+            self._update_availability(self.machine, self.now())
+            self.poll_soon()
+
     def _receive(self, sentinel: str, response: VoteResponse) -> None:
         if self.machine is not None and not self._has_stopped:
             self.engine.refresh()
+            if response.runaway is not None:
+                self.stalls.runaways[sentinel] = response.runaway
             with self.event():
                 self.machine.receive(sentinel, response, self.now())
 
@@ -409,6 +445,9 @@ class SyncReplication(Component):
             self._restart.dismiss()
         if self.in_sync is not None:
             self._settle_replies(machine, self.in_sync, now)
+            self.handover.begin_if_needed(self.in_sync, now)
+            owes_replies = bool(self.replies.held) or self.engine.suspension.is_active
+            self.handover.advance(self.in_sync, owes_replies, now)
         self._update_availability(machine, now)
         self._end_promotion_waits(machine)
         for notify in self.on_event:
@@ -434,6 +473,7 @@ class SyncReplication(Component):
         self._was_writable = machine.is_writable
         self._stalled_at = 0
         self._taken_over_at = self.now()
+        self.stalls.start()
         machine.take_over(self.now())
         for notify in self.on_take_over:
             notify()
@@ -444,6 +484,8 @@ class SyncReplication(Component):
         else:
             self.replies.release_all()
         self.in_sync = self.replies.commit = None
+        self.handover.reset()
+        self.stalls.stop()
         # The rest of a running transaction or script may still write, and publish.
         self.engine.propagation.call_after_unit(self._end_marking)
         self._aof.set_group_commit(False)
@@ -462,7 +504,8 @@ class SyncReplication(Component):
             replies.probe()
         replies.release()
         # After a stall of this process, the acknowledgements may not have been read yet.
-        if now - machine.resumed_at > machine.settings.replica_timeout:
+        is_running = now - machine.resumed_at > machine.settings.replica_timeout
+        if is_running and now - in_sync.replaying_until > machine.settings.replica_timeout:
             timeout = machine.settings.replica_timeout + REMOVAL_TIMEOUT_MS
             if replies.fail_older(now - timeout) and not self._stalled_at:
                 self._stalled_at = now
@@ -508,6 +551,8 @@ class SyncReplication(Component):
                 return SyncState.DEPOSED
             is_needed = machine.has_members or self._has_slots or not self._role.clustered
             return SyncState.STARTING if is_needed else SyncState.OFF
+        if self.handover.is_active:
+            return SyncState.HANDING_OVER
         if self._stalled_at:
             return SyncState.STALLED
         if not machine.is_writable:
@@ -544,7 +589,9 @@ class SyncReplication(Component):
         self._sentinels.send(sentinel, request)
 
     def save(self) -> None:
-        if self.machine is not None:
+        if self.handover.is_stalled:
+            self._file.is_stale = True
+        elif self.machine is not None:
             self._file.save(self.machine.state)
 
     def is_master(self) -> bool:

@@ -88,7 +88,8 @@ class SentinelConnections(Generic[R]):
             config.text("sync-sentinel-user"), config.text("sync-sentinel-pass")
         )
         network = self._server.tls.to_masters
-        connection = AsyncConnection(network, parse_address(sentinel), credentials, TIMEOUT_SECONDS)
+        address, source = parse_address(sentinel), config.text("bind-source-addr")
+        connection = AsyncConnection(network, address, credentials, TIMEOUT_SECONDS, source=source)
         slack = 0.0
         with mailbox.scope, closing(connection):
             while True:
