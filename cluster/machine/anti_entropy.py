@@ -5,8 +5,8 @@ repaired by anti-entropy (Demers et al., 1987): pings carry the table's digest, 
 sees another digest than its own sends a summary of its versions, and gets the newer entries back.
 So a node that starts, joins or was cut off catches up with its first ping.
 
-Only Sentrio's nodes take part. The messages are the payload of MODULE packets, and pass through a
-:class:`MessageCipher`, because the bus has no authentication.
+Only Sentrio's nodes take part. The messages are the payload of MODULE packets, and travel only
+on the links that a :class:`LinkPolicy` trusts.
 """
 
 from __future__ import annotations
@@ -39,21 +39,12 @@ MAX_REPAIR_BYTES: Final = 256 * 1024  # in one packet, unless a single entry is 
 MIN_SUMMARY_INTERVAL_MS: Final = 500  # for each link
 
 
-class MessageCipher:
-    """Keeps other peers from reading and forging messages. This base class trusts everyone."""
+class LinkPolicy:
+    """Says who may read and write the table. This base class trusts everyone."""
 
-    @property
-    def is_open(self) -> bool:
-        """Whether messages are exchanged in the clear."""
+    def trusts(self, link: ClusterLink) -> bool:
+        """Return whether entries may be sent and received on a link."""
         return True
-
-    def encrypt(self, message: bytes) -> bytes:
-        """Return the payload for a message, or b"" if it must not be sent."""
-        return message
-
-    def decrypt(self, link: ClusterLink, payload: bytes) -> bytes:
-        """Return the message in a payload, or b"" if its sender is not trusted."""
-        return payload
 
 
 class AntiEntropy:
@@ -69,9 +60,8 @@ class AntiEntropy:
         self.on_entries: list[Callable[[list[SharedEntry]], None]] = []
         self.on_acknowledgement: list[Callable[[str, int], None]] = []
         self.on_caught_up: list[Callable[[], None]] = []
-        self.cipher = MessageCipher()
+        self.policy = LinkPolicy()
         self._machine = machine
-        self._has_been_repaired = False
         self._summarized: WeakKeyDictionary[ClusterLink, int] = WeakKeyDictionary()
 
     def publish(self, entries: Sequence[SharedEntry], is_confirmed: bool = False) -> set[str]:
@@ -79,18 +69,21 @@ class AntiEntropy:
         stored = [entry for entry in entries if self.table.merge(entry)]
         if not stored:
             return set()
-        peers = [node for node in self._machine.state.others() if node.flags & ADDRESSES]
+        peers = [
+            node
+            for node in self._machine.state.others()
+            if node.flags & ADDRESSES and node.link is not None and self.policy.trusts(node.link)
+        ]
         packet = self._make_packet(CONFIRMED_PUSH if is_confirmed else PUSH, stored)
-        if not packet.message:
-            return set()
         self._machine.multicast(packet, peers)
         return {node.name for node in peers if _is_reachable(node)}
 
     def compare(self, link: ClusterLink, digest: int) -> None:
         """Handle the digest in a ping of another node."""
         now = self._machine.now
-        # Anyone can send a digest, so at first only a repair shows that nothing is missing.
-        if digest == self.table.digest and (self._has_been_repaired or self.cipher.is_open):
+        if not self.policy.trusts(link):
+            return
+        if digest == self.table.digest:
             self._report_caught_up()
         elif (
             link not in self._summarized or now - self._summarized[link] >= MIN_SUMMARY_INTERVAL_MS
@@ -99,8 +92,10 @@ class AntiEntropy:
 
     def process(self, link: ClusterLink, sender: ClusterNode, payload: bytes) -> None:
         """Handle a message of a known node."""
-        payload = self.cipher.decrypt(link, payload)
         kind = payload[:1]
+        # The push that sets the first password ends the trust in plain links, and is still answered.
+        if kind != ACKNOWLEDGEMENT and not self.policy.trusts(link):
+            return
         try:
             entries = decode_entries(payload[1:])
         except message.Malformed:
@@ -120,7 +115,6 @@ class AntiEntropy:
             elif kind == PARTIAL_REPAIR and stored:
                 self._send_summary(link)
             elif kind == REPAIR:
-                self._has_been_repaired = True
                 self._report_caught_up()
 
     def _report_caught_up(self) -> None:
@@ -146,13 +140,11 @@ class AntiEntropy:
         self._send(link, REPAIR, newer)
 
     def _send(self, link: ClusterLink, kind: bytes, entries: Sequence[SharedEntry]) -> None:
-        packet = self._make_packet(kind, entries)
-        if packet.message:
-            self._machine.send(link, packet)
+        self._machine.send(link, self._make_packet(kind, entries))
 
     def _make_packet(self, kind: bytes, entries: Sequence[SharedEntry]) -> message.Packet:
         packet = self._machine.gossip.packet(message.MODULE)
-        packet.message = self.cipher.encrypt(kind + encode_entries(entries))
+        packet.message = kind + encode_entries(entries)
         return packet
 
 

@@ -35,7 +35,7 @@ from sentrio.node.system.save_barrier import SaveBarrier
 
 if TYPE_CHECKING:
     from sentrio.cluster.machine.machine import Machine
-    from sentrio.cluster.mode.bus_cipher import LinkCipher
+    from sentrio.cluster.mode.bus_tls import LinkTls
     from sentrio.node.system.log import Log
     from sentrio.node.system.network import Connector
 
@@ -47,7 +47,7 @@ MAX_UNIDENTIFIED_LINKS: Final = 1000
 # The most bytes that are buffered for an unknown peer, in each direction. A ping with gossip about
 # a thousand nodes fits.
 MAX_UNKNOWN_BYTES: Final = 128 * 1024
-# Timeout for the handshakes of an inbound link: that of TLS, and that of `cluster-secret`.
+# Timeout for the handshakes of an inbound link: that of `tls-cluster`, and of `cluster-secret`.
 HANDSHAKE_TIMEOUT_SECONDS: Final = 10.0
 
 
@@ -60,7 +60,7 @@ class BusLink(ClusterLink):
         self.write: Callable[[bytes], int] | None = None
         self.queue: deque[bytes] = deque()  # packets that the writing task has not taken yet
         self.queued = 0  # bytes not written yet, including those that the task is writing
-        self.cipher: LinkCipher | None = None  # None: plain, or not authenticated yet
+        self.tls: LinkTls | None = None  # of `cluster-secret`. None: plain, or not authenticated yet
         self.splitter = PacketSplitter()
         self.wake = trio.Event()  # set when `queue` has packets
         self.scope = trio.CancelScope()  # of the link's tasks
@@ -122,8 +122,8 @@ class Bus:
         link, data = packet
         if link not in self.links:
             return
-        if link.cipher is not None:
-            data = link.cipher.encrypt(data)
+        if link.tls is not None:
+            data = link.tls.encrypt(data)
         if link.write is not None and not link.queued:
             # The link's tasks run into the same error, and handle it.
             with contextlib.suppress(OSError):
@@ -164,10 +164,15 @@ class Bus:
         link.queued = 0
         link.scope.cancel()
 
+    def is_authenticated(self, link: ClusterLink) -> bool:
+        """Return whether the other end of an open link has proved to know `cluster-secret`."""
+        assert isinstance(link, BusLink)
+        return link.tls is not None
+
     def close_unauthorized(self) -> None:
         """Close the links that the authenticator no longer admits. The machine reconnects."""
         for link in list(self.links):
-            if link.open and not self.authenticator.admits(link.cipher):
+            if link.open and not self.authenticator.admits(link.tls):
                 self._handle_loss(link)
 
     def _handle_loss(self, link: BusLink) -> None:
@@ -247,9 +252,8 @@ class Bus:
         """
         authenticator = self.authenticator
         _note_addresses(link, stream)
-        handshake = authenticator.respond if link.inbound else authenticator.initiate
         try:
-            link.cipher, received = await handshake(stream)
+            link.tls, received = await authenticator.authenticate(stream, link.inbound)
         except BaseException as error:
             await trio.aclose_forcefully(stream)
             # An outbound link that may be plain has not failed yet.
@@ -277,9 +281,9 @@ class Bus:
             self._handle_loss(link)
 
     async def _serve(self, link: BusLink, stream: trio.abc.Stream, received: bytes) -> None:
-        """Read and write until the link is disconnected. ``received`` has been read already."""
+        """Read and write until the link is disconnected. ``received``: plain data read ahead."""
         # The secret may have changed during the handshake.
-        if link not in self.links or not self.authenticator.admits(link.cipher):
+        if link not in self.links or not self.authenticator.admits(link.tls):
             await trio.aclose_forcefully(stream)
             return
         if socket_of(stream) is not None:
@@ -300,11 +304,13 @@ class Bus:
         splitter = link.splitter
         machine = self.machine
         while data := received or await _receive(stream):
-            received = b""
             if link not in self.links:
                 return  # closed while this task was about to run
             try:
-                packets = splitter.feed(data if link.cipher is None else link.cipher.decrypt(data))
+                if link.tls is not None and not received:
+                    data = link.tls.decrypt(data)
+                received = b""
+                packets = splitter.feed(data)
             except Malformed as error:
                 self._note_malformed(link, error)
                 return
@@ -331,7 +337,7 @@ class Bus:
 
     def _note_malformed(self, link: BusLink, error: Malformed) -> None:
         """Count and log why a link's stream cannot be read any further."""
-        if link.cipher is not None:
+        if link.tls is not None:
             self.authenticator.note_failure(link.peer, str(error))
         elif link.splitter.starts_with(HANDSHAKE_SIGNATURE):
             self.authenticator.note_failure(link.peer, "it has a cluster-secret, unlike this node")

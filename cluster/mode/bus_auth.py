@@ -1,18 +1,18 @@
-"""Decides which links the cluster bus admits, and runs the handshake of `cluster-secret` on them.
+"""Decides which links the cluster bus admits, and runs the TLS handshake of `cluster-secret`.
 
-A link begins with Redis's signature, or with ours and the handshake of :mod:`.bus_cipher`.
+A link begins with Redis's signature, or with the handshake (:mod:`.bus_tls`).
 
 ========================== ================================== ==============================
 this node has              it accepts                         it connects with
 ========================== ================================== ==============================
 no secret                  plain links                        a plain link
 `cluster-secret`           that secret                        that secret
-`cluster-previous-secret`  either secret                      both secrets on offer
+`cluster-previous-secret`  either secret                      `cluster-secret`
 `cluster-secret-optional`  plain links as well                a plain link if refused
 ========================== ================================== ==============================
 
-A node in one of the last two rows works with nodes before and after a change. So a change takes two
-passes over the nodes, in any order, and no two nodes ever fail to connect.
+A node in one of the last two rows works with nodes before and after a change. So a change is made
+in passes over the nodes, in any order, and no two nodes ever fail to connect.
 """
 
 from __future__ import annotations
@@ -25,30 +25,28 @@ import trio
 from sentrio.cluster.machine.message import Malformed
 
 if TYPE_CHECKING:
-    from sentrio.cluster.mode.bus_cipher import LinkCipher
+    from sentrio.cluster.mode.bus_tls import BusContexts, LinkTls
     from sentrio.node.system.log import Log
 
-# In place of Redis's `RCmb`. A node without a secret, or Redis's, closes such a link at once.
-HANDSHAKE_SIGNATURE: Final = b"SCh1"
+# The start of a TLS handshake. A node without a secret, or Redis's, closes such a link at once.
+HANDSHAKE_SIGNATURE: Final = b"\x16"
+HANDSHAKE_READ_BYTES: Final = 4096
 # A node that is refused tries again ten times a second.
 WARNING_INTERVAL_MS: Final = 60_000
 MAX_WARNINGS_PER_INTERVAL: Final = 20
-
-Admission = tuple["LinkCipher | None", bytes]
-"""A link's cipher, or None if it is plain, and the data that came after the handshake."""
 
 
 class BusAuthenticator:
     """The secrets of one node. ``now`` returns milliseconds.
 
-    Its methods import :mod:`.bus_cipher` themselves, which saves a node without a secret the time
-    and memory that the cryptography library takes.
+    It imports :mod:`.bus_tls` only for a secret, which saves other nodes the time and memory
+    that the cryptography library takes.
     """
 
     def __init__(self, log: Log, now: Callable[[], int]) -> None:
         self._log = log
         self._now = now
-        self._keys: list[bytes] = []  # the current one first
+        self._contexts: BusContexts | None = None
         self.admits_plain = True
         self.failures = 0  # links that were refused by either end, or were tampered with
         self._warned: set[tuple[str, str]] = set()  # the peers and reasons of this interval
@@ -56,49 +54,46 @@ class BusAuthenticator:
 
     @property
     def has_secret(self) -> bool:
-        return bool(self._keys)
+        return self._contexts is not None
 
     def configure(self, secret: bytes, previous: bytes, is_optional: bool) -> None:
         """Set the secrets for new links. Without ``secret``, the other arguments have no effect."""
         self.admits_plain = is_optional or not secret
-        self._keys = []
+        self._contexts = None
         if secret:
-            from sentrio.cluster.mode.bus_cipher import derive_key
+            from sentrio.cluster.mode.bus_tls import BusContexts
 
-            self._keys = [derive_key(each) for each in (secret, previous) if each]
+            self._contexts = BusContexts([secret, previous] if previous else [secret])
 
-    def admits(self, cipher: LinkCipher | None) -> bool:
-        """Return whether a link with this cipher, or a plain one, may stay open."""
-        return self.admits_plain if cipher is None else cipher.shared_key in self._keys
+    def admits(self, tls: LinkTls | None) -> bool:
+        """Return whether an encrypted link, or a plain one, may stay open."""
+        if tls is None:
+            return self.admits_plain
+        return self._contexts is not None and tls.peer_certificate in self._contexts.trusted
 
-    async def initiate(self, stream: trio.abc.Stream) -> Admission:
-        """Authenticate an outbound link. Raises Malformed, or trio.BrokenResourceError."""
-        from sentrio.cluster.mode.bus_cipher import REPLY_BYTES, Initiator
+    async def authenticate(
+        self, stream: trio.abc.Stream, is_inbound: bool
+    ) -> tuple[LinkTls | None, bytes]:
+        """Return a new link's TLS, or None if it is plain, and the plain data read ahead.
 
-        initiator = Initiator(self._keys)
-        await stream.send_all(HANDSHAKE_SIGNATURE + initiator.hello)
-        try:
-            reply, rest = await _receive_exactly(stream, REPLY_BYTES, b"")
-        except trio.BrokenResourceError:
-            raise Malformed("it has hung up on this node's cluster-secret") from None
-        finished, cipher = initiator.finish(reply)
-        await stream.send_all(finished)
-        return cipher, rest
-
-    async def respond(self, stream: trio.abc.Stream) -> Admission:
-        """Authenticate an inbound link. Raises Malformed, or trio.BrokenResourceError."""
-        from sentrio.cluster.mode.bus_cipher import FINISHED_BYTES, HELLO_BYTES, Responder
-
-        signature, rest = await _receive_exactly(stream, len(HANDSHAKE_SIGNATURE), b"")
-        if signature != HANDSHAKE_SIGNATURE:
+        This node must have a secret. Raises Malformed, or trio.BrokenResourceError.
+        """
+        contexts = self._contexts
+        assert contexts is not None
+        data = await _receive(stream) if is_inbound else b""
+        if is_inbound and not data.startswith(HANDSHAKE_SIGNATURE):
             if not self.admits_plain:
                 raise Malformed("it has no cluster-secret")
-            return None, signature + rest
-        hello, rest = await _receive_exactly(stream, HELLO_BYTES, rest)
-        responder = Responder(self._keys, hello)
-        await stream.send_all(responder.reply)
-        finished, rest = await _receive_exactly(stream, FINISHED_BYTES, rest)
-        return responder.finish(finished), rest
+            return None, data
+        tls = contexts.begin(is_server=is_inbound)
+        try:
+            while not await _answer(stream, tls, data):
+                data = await _receive(stream)
+        except trio.BrokenResourceError:
+            if is_inbound:
+                raise
+            raise Malformed("it has hung up on this node's cluster-secret") from None
+        return tls, tls.decrypt(b"")
 
     def note_failure(self, peer: str, reason: str) -> None:
         """Count a failure, and log it unless it has been logged within the last minute."""
@@ -114,11 +109,18 @@ class BusAuthenticator:
             )
 
 
-async def _receive_exactly(stream: trio.abc.Stream, size: int, data: bytes) -> tuple[bytes, bytes]:
-    """Receive until ``data`` has ``size`` bytes. Return those, and any that follow."""
-    while len(data) < size:
-        received = await stream.receive_some(size - len(data))
-        if not received:
-            raise trio.BrokenResourceError("the link has ended during its handshake")
-        data += received
-    return data[:size], data[size:]
+async def _answer(stream: trio.abc.Stream, tls: LinkTls, data: bytes) -> bool:
+    """Take one step of a handshake. Return whether it is complete."""
+    try:
+        return tls.shake_hands(data)
+    finally:
+        # After a failure this is the alert, which tells the other node what to log.
+        if output := tls.take_output():
+            await stream.send_all(output)
+
+
+async def _receive(stream: trio.abc.Stream) -> bytes:
+    data = await stream.receive_some(HANDSHAKE_READ_BYTES)
+    if not data:
+        raise trio.BrokenResourceError("the link has ended during its handshake")
+    return bytes(data)

@@ -197,8 +197,8 @@ ROUTER_NOT_CONFIGURABLE: Final = (
     b"own. Restart the router with them."
 )
 CANNOT_SHARE_SETTING: Final = (
-    b"REFUSED The node cannot pass this change on, because it has no password by which the others "
-    b"would know it. Give all nodes the same masterauth."
+    b"REFUSED The node cannot pass this change on, because it has a password and its cluster bus is "
+    b"open. Give all nodes the same cluster-secret."
 )
 TRACKING_NEEDS_RESP3: Final = (
     b"REFUSED Client tracking can be enabled only in RESP3 mode or when REDIRECT is used"

@@ -59,7 +59,7 @@ def closed() -> Iterator[Cluster]:
     ("directives", "reason", "own_reason"),
     [
         ([], "it has no cluster-secret", "it has a cluster-secret, unlike this node"),
-        (["--cluster-secret", "guess"], "it has another cluster-secret", "it has hung up on"),
+        (["--cluster-secret", "guess"], "it has another cluster-secret", "it has another"),
     ],
 )
 def test_a_node_without_the_secret_cannot_join(
@@ -114,7 +114,8 @@ def test_the_secret_stays_out_of_the_slow_log(closed: Cluster) -> None:
 
 
 def test_closing_rotating_and_opening_one_node_at_a_time() -> None:
-    passes = [("old", "", "yes"), ("old",), ("new", "old"), ("new",), ("new", "", "yes"), ("",)]
+    passes: list[tuple[str, ...]] = [("old", "", "yes"), ("old",), ("old", "new"), ("new", "old")]
+    passes += [("new",), ("new", "", "yes"), ("",)]
     with make_cluster([OURS] * 3) as cluster:
         cluster.form(3)
         with Books(cluster.nodes) as books:

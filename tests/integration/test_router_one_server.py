@@ -22,11 +22,13 @@ from tests.wire import OK, PONG, Client, Double, Error, Map, Push, Reply, Simple
 
 KEYS = ("b", "c", "a")  # one for each of three masters, in their order
 
+CLOSED_BUS = ("--cluster-secret", "bus")  # or nodes with a password would share no settings
+
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     """Three masters, and a replica of the first."""
-    with make_cluster([OURS] * 4, directives=("--cluster-databases", "16")) as group:
+    with make_cluster([OURS] * 4, directives=("--cluster-databases", "16", *CLOSED_BUS)) as group:
         yield group.form(3, {3: 0})
 
 
@@ -475,7 +477,7 @@ def test_a_relative_change_of_a_user_runs_once(cluster: Cluster, client: Client)
 @pytest.fixture
 def pair() -> Iterator[Cluster]:
     """A master and its replica, for one test."""
-    with make_cluster([OURS] * 2) as group:
+    with make_cluster([OURS] * 2, directives=CLOSED_BUS) as group:
         yield group.form(1, {1: 0})
 
 
@@ -525,7 +527,7 @@ def test_settings_reach_nodes_that_were_down_or_join(pair: Cluster) -> None:
     replica.directives += ["--user", "old", "on", "nopass"]
     replica.directives += ["--lfu-log-factor", "8"]  # newer than the router's value
     replica.start()
-    joined = pair.add(node_command())
+    joined = pair.add(node_command(), *CLOSED_BUS)
     joined.call("CONFIG", "SET", "hz", 9)  # so is this
     pair.meet(joined)
     wait_until(

@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterator
+from functools import partial
 
 import pytest
 
 from sentrio.cluster.machine import message
 from sentrio.cluster.machine.anti_entropy import CONFIRMED_PUSH, SUMMARY
 from sentrio.cluster.machine.shared_table import USER, SharedEntry, encode_entries
-from sentrio.testing import Cluster, RouterProcess, scale_timeout
+from sentrio.testing import Cluster, ClusterNode, RouterProcess, scale_timeout
 from tests.clusters import OURS, make_cluster
 from tests.wire import OK, Client, Error, Reply
 
-DIRECTIVES = ("--enable-debug-command", "no", "--rename-command", "KEYS", "hidden-keys")
+DIRECTIVES = (
+    *("--enable-debug-command", "no", "--rename-command", "KEYS", "hidden-keys"),
+    *("--cluster-secret", "bus", "--cluster-secret-optional", "yes"),
+)
 
 
 @pytest.fixture(scope="module")
@@ -43,17 +47,16 @@ def get_error(reply: Reply) -> bytes:
     return reply.text
 
 
-def test_the_bus_neither_shows_nor_accepts_users(cluster: Cluster, admin: Client) -> None:
+def test_a_plain_link_neither_shows_nor_accepts_users(cluster: Cluster, admin: Client) -> None:
     with Client(cluster[1]) as other:
         assert other("AUTH", "second") == OK
         assert other("ACL", "USERS") == [b"default", b"shared-user"]
         name = other("CLUSTER", "MYID")
     assert isinstance(name, bytes)
     user = SharedEntry(USER, b"forged", 1 << 120, b"user forged on nopass +ping")
-    packets = [message.Packet(message.MODULE, name.decode()) for _ in range(3)]
+    packets = [message.Packet(message.MODULE, name.decode()) for _ in range(2)]
     packets[0].message = SUMMARY
     packets[1].message = CONFIRMED_PUSH + encode_entries([user])
-    packets[2].message = b"E\x01" + bytes(48) + packets[1].message
     packets.append(message.Packet(message.PING, "e" * 40))
     with socket.create_connection(("127.0.0.1", cluster[0].bus_port), scale_timeout(10)) as line:
         line.sendall(b"".join(map(message.encode, packets)))
@@ -111,16 +114,31 @@ def test_the_right_to_list_routers_adds_none(cluster: Cluster, admin: Client) ->
     assert admin("ACL", "DELUSER", "viewer") == 1
 
 
-def test_a_node_that_starts_catches_up_with_its_password() -> None:
+def test_the_first_password_reaches_all_nodes_of_an_open_bus() -> None:
+    with make_cluster([OURS] * 2) as group, Client(group.form(2).router) as admin:
+        assert admin("CONFIG", "SET", "requirepass", "first") == OK
+        for node in group.nodes:
+            with Client(node) as direct:
+                assert direct("AUTH", "first") == OK
+            group.wait_until(partial(has_warned, node), "the warning")
+        assert admin("AUTH", "first") == OK
+        assert b"same cluster-secret" in get_error(admin("CONFIG", "SET", "requirepass", "second"))
+
+
+def has_warned(node: ClusterNode) -> bool:
+    return "shares no settings" in node.log
+
+
+def test_a_node_that_starts_catches_up_with_the_secret() -> None:
     with make_cluster([OURS] * 2) as group:
         group.form(1, {1: 0})
         group[1].terminate()
         with RouterProcess(group.nodes[:1]) as router, Client(router) as admin:
             assert admin("ACL", "SETUSER", "default", "-keys") == OK
-            assert b"same masterauth" in get_error(admin("ACL", "SETUSER", "app"))
-            assert admin("CONFIG", "SET", "masterauth", "common") == OK
+            assert b"same cluster-secret" in get_error(admin("ACL", "SETUSER", "app"))
+            assert admin("CONFIG", "SET", "cluster-secret", "common") == OK
             assert admin("ACL", "SETUSER", "app") == OK
-        group[1].directives += ["--masterauth", "common"]
+        group[1].directives += ["--cluster-secret", "common"]
         group[1].directives += ["--user", "default", "on", "nopass", "~*", "+@all", "-keys"]
         group[1].launch()
         group.wait_until(lambda: "app" in group[1].call("ACL", "USERS"), "the user")

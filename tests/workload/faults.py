@@ -407,15 +407,15 @@ async def _configure(round: Round) -> None:
 
 
 async def _change_secret(round: Round) -> None:
-    """Close the bus, change its secret or open it, in two passes over the nodes."""
+    """Close the bus, change its secret or open it, in passes over the nodes."""
     cluster = round.deployment
     assert isinstance(cluster, Cluster)
     old, new = cluster.secret, f"secret-{round.draw.getrandbits(32)}"
     if old and round.draw.random() < 0.2:
         new = ""
-    round.ledger.was_bus_cut = True  # the second pass replaces the links
-    both = (new, old, "no") if old and new else (old or new, "", "yes")
-    for secret, previous, optional in (both, (new, "", "no")):
+    round.ledger.was_bus_cut = True  # the last pass replaces the links
+    both = [(old, new, "no"), (new, old, "no")] if old and new else [(old or new, "", "yes")]
+    for secret, previous, optional in (*both, (new, "", "no")):
         change = ["CONFIG", "SET", "cluster-secret", secret, "cluster-previous-secret", previous]
         change += ["cluster-secret-optional", optional]
         for node in round.draw.sample(cluster.nodes, len(cluster.nodes)):

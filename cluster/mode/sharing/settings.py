@@ -27,8 +27,8 @@ from sentrio.cluster.machine.shared_table import (
 )
 from sentrio.cluster.mode.commands.family import ClusterFamily
 from sentrio.cluster.mode.sharing.baseline import Baseline, Key
-from sentrio.cluster.mode.sharing.keyring import Keyring
 from sentrio.cluster.mode.sharing.scope import CONFIRMED, NODE_DIRECTIVES, runs_at_one_node
+from sentrio.cluster.mode.sharing.trust import Trust
 from sentrio.node.acl.users import DEFAULT, UsersFileError
 from sentrio.node.config import LoadingError, SetError
 from sentrio.node.config.syntax import decode
@@ -77,13 +77,14 @@ class SharedSettings(Component):
         self._scripts = node.scripts
         self._exchange = cluster.machine.anti_entropy
         self._table = self._exchange.table
-        self._keyring = self._exchange.cipher = Keyring(server.engine)
+        self._trust = self._exchange.policy = Trust(server.engine, cluster.bus)
         # The version of each setting that is in effect here, whether shared or set directly.
         self._versions: dict[Key, int] = {}
         self._pending: dict[Key, SharedEntry] = {}  # received, and not applied yet
         # By the version of a push: the client that waits, and the nodes that have yet to answer.
         self._unconfirmed: dict[int, tuple[Wait, set[str]]] = {}
         self._has_caught_up = False
+        self._has_warned = False
         self._refusing_until_ns = 0
         self._exchange.on_entries.append(self._receive)
         self._exchange.on_acknowledgement.append(self._acknowledge)
@@ -110,7 +111,7 @@ class SharedSettings(Component):
         self._baseline = Baseline(self._server, self._cluster.state.myself.name)
         self._versions = self._baseline.load(self._next_version)
         has_users = any(key[0] == USER or key == REQUIREPASS for key in self._versions)
-        if has_users and self._cluster.state.others():
+        if has_users and self._cluster.state.others() and self._trust.can_share:
             timeout_ns = self.engine.config.integer("cluster-node-timeout") * 1_000_000
             self._refusing_until_ns = self.engine.clock.monotonic_ns() + timeout_ns
             self.engine.guards.add(STAGE_ACL, self._refuse_outdated)
@@ -127,6 +128,13 @@ class SharedSettings(Component):
     def tick(self, now_ns: int) -> None:
         self._apply_pending()
         self._baseline.save()
+        if self._table.digest and not self._has_warned and not self._trust.can_share:
+            self._has_warned = True
+            self.engine.log.warning(
+                "This node shares no settings, users, scripts and routers with the others, because "
+                "it has a password and its cluster bus is open. Give all nodes the same "
+                "cluster-secret."
+            )
         if 0 < self._refusing_until_ns < now_ns:
             self.engine.log.warning("No other node answers. Serving with the configured users.")
             self._stop_refusing()
@@ -149,10 +157,10 @@ class SharedSettings(Component):
     ) -> Reply:
         """Run a command's own handler, and publish the change if a router has brought it."""
         is_passed_on = ctx.is_proxy and runs_at_one_node(command, argv)
-        if is_passed_on and self._cluster.state.others() and not self._keyring.can_send:
+        if is_passed_on and self._cluster.state.others() and not self._trust.can_share:
             raise ReplyError(refusals.CANNOT_SHARE_SETTING)
         is_confirmed = is_passed_on and not (ctx.deny_blocking or ctx.in_exec)
-        with self._keyring.retain():
+        with self._trust.retain():
             reply = handler(ctx, argv)
             entries = record(argv, reply)
             for entry in entries:
