@@ -38,10 +38,15 @@ x-node: &node
   <<: *server
   mem_limit: ${MEMORY_LIMIT:-768m}
 
-x-environment: &environment
+x-access: &access
   PASSWORD: ${PASSWORD:-}
   CLUSTER_SECRET: ${CLUSTER_SECRET:-}
   PREVIOUS_CLUSTER_SECRET: ${PREVIOUS_CLUSTER_SECRET:-}
+  PROTECTED_CONTROL: ${PROTECTED_CONTROL:-yes}
+  SECRET_FILE: /secrets/cluster-secret
+
+x-environment: &environment
+  <<: *access
   OUTSIDE_ADDRESS: ${OUTSIDE_ADDRESS:-127.0.0.1}
   SENTRIO_CLOCK_SHIFT: ${CLOCK_SHIFT:-}
   NODES: &nodes node-1:7001 node-2:7002 node-3:7003 node-4:7004 node-5:7005 node-6:7006
@@ -68,7 +73,7 @@ x-sentinel: &sentinel
     node-1: {condition: service_started}
 
 x-monitor: &monitor
-  PASSWORD: ${PASSWORD:-}
+  <<: *access
   OUTSIDE_ADDRESS: ${OUTSIDE_ADDRESS:-127.0.0.1}
   SENTRIO_CLOCK_SHIFT: ${CLOCK_SHIFT:-}
   MONITORED: cluster
@@ -95,7 +100,7 @@ services:
       <<: *environment
       NODE_NAME: node-1
     ports: ["${PUBLISH_ADDRESS:-127.0.0.1}:7001:7001"]
-    volumes: ["node-1:/data"]
+    volumes: ["node-1:/data", "secrets:/secrets"]
 
   node-2:
     <<: *node
@@ -105,7 +110,7 @@ services:
       <<: *environment
       NODE_NAME: node-2
     ports: ["${PUBLISH_ADDRESS:-127.0.0.1}:7002:7002"]
-    volumes: ["node-2:/data"]
+    volumes: ["node-2:/data", "secrets:/secrets"]
 
   node-3:
     <<: *node
@@ -115,7 +120,7 @@ services:
       <<: *environment
       NODE_NAME: node-3
     ports: ["${PUBLISH_ADDRESS:-127.0.0.1}:7003:7003"]
-    volumes: ["node-3:/data"]
+    volumes: ["node-3:/data", "secrets:/secrets"]
 
   node-4:
     <<: *node
@@ -125,7 +130,7 @@ services:
       <<: *environment
       NODE_NAME: node-4
     ports: ["${PUBLISH_ADDRESS:-127.0.0.1}:7004:7004"]
-    volumes: ["node-4:/data"]
+    volumes: ["node-4:/data", "secrets:/secrets"]
 
   node-5:
     <<: *node
@@ -135,7 +140,7 @@ services:
       <<: *environment
       NODE_NAME: node-5
     ports: ["${PUBLISH_ADDRESS:-127.0.0.1}:7005:7005"]
-    volumes: ["node-5:/data"]
+    volumes: ["node-5:/data", "secrets:/secrets"]
 
   node-6:
     <<: *node
@@ -145,7 +150,7 @@ services:
       <<: *environment
       NODE_NAME: node-6
     ports: ["${PUBLISH_ADDRESS:-127.0.0.1}:7006:7006"]
-    volumes: ["node-6:/data"]
+    volumes: ["node-6:/data", "secrets:/secrets"]
 
   # Forms the cluster if it does not exist, and exits.
   form:
@@ -166,9 +171,10 @@ services:
       node-5: {condition: service_started}
       node-6: {condition: service_started}
     environment:
-      PASSWORD: ${PASSWORD:-}
+      <<: *access
       NODES: *nodes
       REPLICAS: 1
+    volumes: ["secrets:/secrets"]
 
   # Clients that know nothing of clusters see one server here.
   router:
@@ -177,9 +183,10 @@ services:
     hostname: router
     command: router --port 6379
     environment:
-      PASSWORD: ${PASSWORD:-}
+      <<: *access
       NODES: *nodes
     ports: ["${PUBLISH_ADDRESS:-127.0.0.1}:6379:6379"]
+    volumes: ["secrets:/secrets"]
     depends_on:
       form: {condition: service_completed_successfully}
 
@@ -189,11 +196,11 @@ services:
     hostname: console
     command: console --backup-dir /data/backups
     environment:
-      PASSWORD: ${PASSWORD:-}
+      <<: *access
       NODES: *nodes
       METRICS_PORT: 8379
     ports: ["${PUBLISH_ADDRESS:-127.0.0.1}:8379:8379"]
-    volumes: ["console:/data"]
+    volumes: ["console:/data", "secrets:/secrets"]
     depends_on:
       form: {condition: service_completed_successfully}
 
@@ -203,7 +210,7 @@ services:
     command: sentinel --port 26379
     environment: *monitor
     ports: ["${PUBLISH_ADDRESS:-127.0.0.1}:26379:26379"]
-    volumes: ["sentinel-1:/data"]
+    volumes: ["sentinel-1:/data", "secrets:/secrets"]
 
   sentinel-2:
     <<: *sentinel
@@ -211,7 +218,7 @@ services:
     command: sentinel --port 26380
     environment: *monitor
     ports: ["${PUBLISH_ADDRESS:-127.0.0.1}:26380:26380"]
-    volumes: ["sentinel-2:/data"]
+    volumes: ["sentinel-2:/data", "secrets:/secrets"]
 
   sentinel-3:
     <<: *sentinel
@@ -219,7 +226,7 @@ services:
     command: sentinel --port 26381
     environment: *monitor
     ports: ["${PUBLISH_ADDRESS:-127.0.0.1}:26381:26381"]
-    volumes: ["sentinel-3:/data"]
+    volumes: ["sentinel-3:/data", "secrets:/secrets"]
 
 networks:
   cluster: {}
@@ -232,6 +239,7 @@ volumes:
   node-4: {}
   node-5: {}
   node-6: {}
+  secrets: {}
   sentinel-1: {}
   sentinel-2: {}
   sentinel-3: {}

@@ -40,10 +40,15 @@ x-old: &old
   environment:
     NODES: *nodes
 
-x-environment: &environment
+x-access: &access
   PASSWORD: ${PASSWORD:-}
   CLUSTER_SECRET: ${CLUSTER_SECRET:-}
   PREVIOUS_CLUSTER_SECRET: ${PREVIOUS_CLUSTER_SECRET:-}
+  PROTECTED_CONTROL: ${PROTECTED_CONTROL:-yes}
+  SECRET_FILE: /secrets/cluster-secret
+
+x-environment: &environment
+  <<: *access
   OUTSIDE_ADDRESS: ${OUTSIDE_ADDRESS:-127.0.0.1}
   NODES: *nodes
   OPTIONS: >-
@@ -89,7 +94,7 @@ services:
       <<: *environment
       NODE_NAME: node-7
     ports: ["${PUBLISH_ADDRESS:-127.0.0.1}:7007:7007"]
-    volumes: ["node-7:/data"]
+    volumes: ["node-7:/data", "secrets:/secrets"]
 
   node-8:
     <<: *node
@@ -99,7 +104,7 @@ services:
       <<: *environment
       NODE_NAME: node-8
     ports: ["${PUBLISH_ADDRESS:-127.0.0.1}:7008:7008"]
-    volumes: ["node-8:/data"]
+    volumes: ["node-8:/data", "secrets:/secrets"]
 
   node-9:
     <<: *node
@@ -109,7 +114,7 @@ services:
       <<: *environment
       NODE_NAME: node-9
     ports: ["${PUBLISH_ADDRESS:-127.0.0.1}:7009:7009"]
-    volumes: ["node-9:/data"]
+    volumes: ["node-9:/data", "secrets:/secrets"]
 
   node-10:
     <<: *node
@@ -119,7 +124,7 @@ services:
       <<: *environment
       NODE_NAME: node-10
     ports: ["${PUBLISH_ADDRESS:-127.0.0.1}:7010:7010"]
-    volumes: ["node-10:/data"]
+    volumes: ["node-10:/data", "secrets:/secrets"]
 
   node-11:
     <<: *node
@@ -129,7 +134,7 @@ services:
       <<: *environment
       NODE_NAME: node-11
     ports: ["${PUBLISH_ADDRESS:-127.0.0.1}:7011:7011"]
-    volumes: ["node-11:/data"]
+    volumes: ["node-11:/data", "secrets:/secrets"]
 
   node-12:
     <<: *node
@@ -139,7 +144,7 @@ services:
       <<: *environment
       NODE_NAME: node-12
     ports: ["${PUBLISH_ADDRESS:-127.0.0.1}:7012:7012"]
-    volumes: ["node-12:/data"]
+    volumes: ["node-12:/data", "secrets:/secrets"]
 
 volumes:
   node-7: {}

@@ -33,8 +33,15 @@ x-node: &node
   <<: *server
   mem_limit: ${MEMORY_LIMIT:-768m}
 
-x-environment: &environment
+x-access: &access
   PASSWORD: ${PASSWORD:-}
+  CLUSTER_SECRET: ${CLUSTER_SECRET:-}
+  PREVIOUS_CLUSTER_SECRET: ${PREVIOUS_CLUSTER_SECRET:-}
+  PROTECTED_CONTROL: ${PROTECTED_CONTROL:-yes}
+  SECRET_FILE: /secrets/cluster-secret
+
+x-environment: &environment
+  <<: *access
   OPTIONS: >-
     --protected-mode no
     --sync-replication ${SYNC_REPLICATION:-yes}
@@ -51,7 +58,7 @@ x-sentinel: &sentinel
   depends_on: [redis-1, redis-2, redis-3]
 
 x-monitor: &monitor
-  PASSWORD: ${PASSWORD:-}
+  <<: *access
   OUTSIDE_ADDRESS: ${OUTSIDE_ADDRESS:-127.0.0.1}
   MONITORED: shop
   SENTINEL: |
@@ -76,7 +83,7 @@ services:
     command: node --port 6379 --replica-announce-ip redis-1
     environment: *environment
     ports: ["${PUBLISH_ADDRESS:-127.0.0.1}:6379:6379"]
-    volumes: ["redis-1:/data"]
+    volumes: ["redis-1:/data", "secrets:/secrets"]
 
   redis-2:
     <<: *node
@@ -87,7 +94,7 @@ services:
       <<: *environment
       REPLICA_OF: redis-1 6379
     ports: ["${PUBLISH_ADDRESS:-127.0.0.1}:6380:6380"]
-    volumes: ["redis-2:/data"]
+    volumes: ["redis-2:/data", "secrets:/secrets"]
 
   redis-3:
     <<: *node
@@ -98,7 +105,7 @@ services:
       <<: *environment
       REPLICA_OF: redis-1 6379
     ports: ["${PUBLISH_ADDRESS:-127.0.0.1}:6381:6381"]
-    volumes: ["redis-3:/data"]
+    volumes: ["redis-3:/data", "secrets:/secrets"]
 
   sentinel-1:
     <<: *sentinel
@@ -106,7 +113,7 @@ services:
     command: sentinel --port 26379
     environment: *monitor
     ports: ["${PUBLISH_ADDRESS:-127.0.0.1}:26379:26379"]
-    volumes: ["sentinel-1:/data"]
+    volumes: ["sentinel-1:/data", "secrets:/secrets"]
 
   sentinel-2:
     <<: *sentinel
@@ -114,7 +121,7 @@ services:
     command: sentinel --port 26380
     environment: *monitor
     ports: ["${PUBLISH_ADDRESS:-127.0.0.1}:26380:26380"]
-    volumes: ["sentinel-2:/data"]
+    volumes: ["sentinel-2:/data", "secrets:/secrets"]
 
   sentinel-3:
     <<: *sentinel
@@ -122,7 +129,7 @@ services:
     command: sentinel --port 26381
     environment: *monitor
     ports: ["${PUBLISH_ADDRESS:-127.0.0.1}:26381:26381"]
-    volumes: ["sentinel-3:/data"]
+    volumes: ["sentinel-3:/data", "secrets:/secrets"]
 
 networks:
   shop: {}
@@ -131,6 +138,7 @@ volumes:
   redis-1: {}
   redis-2: {}
   redis-3: {}
+  secrets: {}
   sentinel-1: {}
   sentinel-2: {}
   sentinel-3: {}

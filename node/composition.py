@@ -32,6 +32,7 @@ from sentrio.node.scripting.functions import Functions
 from sentrio.node.scripting.scripts import Scripts
 from sentrio.node.server.server import Server
 from sentrio.node.services.access.commands import AccessControl
+from sentrio.node.services.access.control import ControlProtection
 from sentrio.node.services.admin.certificates import CertificateRenewal
 from sentrio.node.services.admin.configuration import Configuration
 from sentrio.node.services.admin.introspection import Introspection
@@ -185,6 +186,7 @@ def _make_components(
         PageRelease(server),
         connections,
         access,
+        ControlProtection(server.engine),
         Clients(server),
         tracking,
         ClientLimits(server),

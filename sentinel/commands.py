@@ -17,6 +17,7 @@ from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.information import Fields, Section
+from sentrio.node.engine.proxies import check_hello
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.resp import NO_REPLY, NULL_ARRAY, OK, Error, Reply, ReplyError, Status
@@ -230,6 +231,7 @@ class SentinelCommands(Component):
         """Execute PUBLISH, by which other sentinels send their hellos."""
         if argv[1] != HELLO_CHANNEL:
             raise ReplyError(b"ERR Only HELLO messages are accepted by Sentinel instances.")
+        check_hello(ctx)
         self._machine.process_hello(argv[2], self._now)
         self._driver.settle()
         return 1

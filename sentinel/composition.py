@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.engine.component import Component
 from sentrio.node.server.server import Server
 from sentrio.node.services.access.commands import AccessControl
+from sentrio.node.services.access.control import ControlProtection
 from sentrio.node.services.admin.certificates import CertificateRenewal
 from sentrio.node.services.admin.introspection import Introspection
 from sentrio.node.services.admin.server_commands import ServerCommands
@@ -109,6 +110,7 @@ def compose(
             Restriction(server.engine),
             # After the restriction: rules name commands that exist.
             AccessControl(server, connections),
+            ControlProtection(server.engine),
         ]
 
     return Server(config, log, clock, network, build, files, seed)

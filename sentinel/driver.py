@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from sentrio.node.config.logins import find_control_secret
 from sentrio.node.config.syntax import encode
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import Session
@@ -102,6 +103,7 @@ class SentinelDriver(Component, Driver):
         if self._config.boolean("tls-replication") and self._config.integer("tls-port"):
             state.port = self._config.integer("tls-port")
         state.requirepass = self._config.raw_bytes("requirepass").decode("utf-8", "replace")
+        state.control_secret = find_control_secret(self._config)
         self.connections = OutboundConnections(
             server.tls.to_masters, self._log, self.now, self.settle
         )

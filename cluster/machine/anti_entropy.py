@@ -93,7 +93,7 @@ class AntiEntropy:
     def process(self, link: ClusterLink, sender: ClusterNode, payload: bytes) -> None:
         """Handle a message of a known node."""
         kind = payload[:1]
-        # The push that sets the first password ends the trust in plain links, and is still answered.
+        # The push that sets the first password ends the trust in plain links, but is answered.
         if kind != ACKNOWLEDGEMENT and not self.policy.trusts(link):
             return
         try:

@@ -60,7 +60,9 @@ class BusLink(ClusterLink):
         self.write: Callable[[bytes], int] | None = None
         self.queue: deque[bytes] = deque()  # packets that the writing task has not taken yet
         self.queued = 0  # bytes not written yet, including those that the task is writing
-        self.tls: LinkTls | None = None  # of `cluster-secret`. None: plain, or not authenticated yet
+        self.tls: LinkTls | None = (
+            None  # of `cluster-secret`. None: plain, or not authenticated yet
+        )
         self.splitter = PacketSplitter()
         self.wake = trio.Event()  # set when `queue` has packets
         self.scope = trio.CancelScope()  # of the link's tasks

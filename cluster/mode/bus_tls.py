@@ -32,7 +32,10 @@ from sentrio.node.system.tls_wire import MAX_RECORD_BYTES, describe_tls_error
 
 SALT: Final = b"sentrio cluster bus"
 # The end is RFC 5280's value for a certificate that does not expire.
-VALIDITY: Final = dt.datetime(1970, 1, 1), dt.datetime(9999, 12, 31, 23, 59, 59)
+VALIDITY: Final = (
+    dt.datetime(1970, 1, 1, tzinfo=dt.UTC),
+    dt.datetime(9999, 12, 31, 23, 59, 59, tzinfo=dt.UTC),
+)
 WRONG_SECRET: Final = "it has another cluster-secret"
 
 

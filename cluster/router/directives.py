@@ -17,7 +17,10 @@ NODE_SECTIONS: Final = (
     *(section for _, section in (*durability.SECTIONS, *replication.SECTIONS, *cluster.SECTIONS)),
 )
 ROUTER_DIRECTIVES: Final = frozenset(
-    ("masterauth", "masteruser", "maxmemory-clients", "latency-tracking-info-percentiles")
+    (
+        *("masterauth", "masteruser", "cluster-secret", "cluster-previous-secret"),
+        *("maxmemory-clients", "latency-tracking-info-percentiles"),
+    )
 )
 # Directives for nodes in the other sections.
 NODE_DIRECTIVES: Final = (

@@ -38,6 +38,7 @@ from sentrio.cluster.router.upstream.request import Request
 from sentrio.cluster.router.upstream.slow_reads import Claims
 from sentrio.cluster.router.upstream.watchdog import Watchdog
 from sentrio.node.client.login import Credentials
+from sentrio.node.config.logins import CONTROL_DIRECTIVES, find_control_secret
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.protocol.replies import ERROR
@@ -112,7 +113,9 @@ class Router(Component):
         affinity = self.coordination.affinity
         self._colocation = Colocation(dispatcher, self.discovery, affinity, self._start)
         config.on_change(("router-order", "router-timeout"), self._configure)
-        config.on_change(("masteruser", "masterauth", "requirepass"), self._log_in)
+        config.on_change(
+            ("masteruser", "masterauth", "requirepass", *CONTROL_DIRECTIVES), self._log_in
+        )
         self._configure()
         self._log_in()
 
@@ -126,7 +129,11 @@ class Router(Component):
         # With a name, AUTH also succeeds at nodes that need no password.
         user = config.text("masteruser") or "default"
         password = config.text("masterauth") or config.text("requirepass")
-        self.discovery.log_in(Credentials(user, password))
+        default_password = password if user == "default" else None
+        if secret := find_control_secret(config):
+            user, password = "default", secret
+            default_password = default_password or None
+        self.discovery.log_in(Credentials(user, password), default_password)
         self.coordination.masters.log_in(user.encode(), password.encode())
         self.blocking.table.log_in(user.encode(), password.encode())
         self.rights.log_in(user.encode(), password.encode())

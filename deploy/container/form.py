@@ -35,7 +35,7 @@ RETRY_DELAY_SECONDS: Final = 0.5
 MEET_INTERVAL_SECONDS: Final = 3.0
 """Seconds before CLUSTER MEET is sent again for the same node."""
 REPLY_TIMEOUT_SECONDS: Final = 5.0
-PASSWORD: Final = os.environ.get("PASSWORD", "")
+PASSWORD: Final = os.environ.get("OPERATOR_PASSWORD", "")
 CREDENTIALS: Final = Credentials(password=PASSWORD)
 ANNOUNCE_IP: Final = os.environ.get("ANNOUNCE_IP", "")
 TLS: Final = os.environ.get("TLS", "")

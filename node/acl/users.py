@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.acl.control import FAILOVER_COMMANDS
 from sentrio.node.acl.selector import UNKNOWN_COMMAND, RuleError
 from sentrio.node.acl.user import Denial, User, join_selectors
 
@@ -29,6 +30,11 @@ class Users:
         self.default = User(DEFAULT)
         self.default.allow_everything()
         self.named: dict[bytes, User] = {DEFAULT: self.default}
+        # Whoever logs in as the default user with `cluster-secret`. It is not among `named`, so no
+        # ACL command and no file can show it, change it or lock it out.
+        self.operator = self.default.copy()
+        self.set_secrets([])
+        self.is_control_protected = False  # see :mod:`.control`
         # All commands by their original names, which rules refer to. Set when they are installed.
         self.commands: Mapping[bytes, Command] = {}
         self.all_channels = False  # new users may use all channels (acl-pubsub-default)
@@ -61,6 +67,50 @@ class Users:
     def find(self, name: bytes) -> User | None:
         """Return the user with this name, or None."""
         return self.named.get(name)
+
+    def set_secrets(self, secrets: Sequence[bytes]) -> None:
+        """Replace the passwords of the operator. Without any, no client can log in as it."""
+        self.operator.apply(b"resetpass", {})
+        for secret in secrets:
+            self.operator.apply(b">" + secret, {})
+
+    def find_login(self, name: bytes, password: bytes) -> User | None:
+        """Return the user that a name and a password stand for, or None if they are wrong."""
+        if name == DEFAULT and self.operator.accepts(password):
+            return self.operator
+        user = self.named.get(name)
+        return user if user is not None and user.accepts(password) else None
+
+    def is_application(self, session: Session) -> bool:
+        """Return whether `protected-control` restricts a client."""
+        return self.is_control_protected and not (
+            session.user is self.operator or session.is_replaying
+        )
+
+    def may_disturb(self, session: Session, other: Session) -> bool:
+        """Return False if an application aims at a connection that carries control traffic."""
+        return not self.is_application(session) or self.is_application(other)
+
+    def may_be_sentinel(self, session: Session) -> bool:
+        """Return whether a client has the rights of a sentinel. ``&*`` is not enough."""
+        if self.is_application(session):
+            return False
+        return (
+            session.is_replaying
+            or session.user.unlimited
+            or any(
+                selector.allows(name)
+                for name in FAILOVER_COMMANDS
+                if self._has_command(name)
+                for selector in session.user.selectors
+            )
+        )
+
+    def _has_command(self, name: bytes) -> bool:
+        """Return whether this server has a command. ``+@all -@admin`` allows all others."""
+        container, _, rest = name.partition(b"|")
+        command = self.commands.get(container)
+        return command is not None and (not rest or rest in (command.subcommands or {}))
 
     def sorted(self) -> list[User]:
         """Return all users in the order of their names."""

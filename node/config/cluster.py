@@ -67,7 +67,7 @@ CLUSTER: Final[list[Directive]] = [
         "cluster-secret",
         "",
         "Secret that a node must know to use the cluster bus, which is then encrypted. Redis and "
-        "Valkey nodes cannot join.",
+        "Valkey nodes cannot join. As a password, it gives all rights.",
         sensitive=True,
         absent_if_empty=True,
     ),

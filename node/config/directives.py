@@ -200,6 +200,13 @@ SECURITY: Final[list[Directive]] = [
         sensitive=True,
         absent_if_empty=True,
     ),
+    Bool(
+        "protected-control",
+        False,
+        "Reserve replication, failovers and the cluster's shape for clients that log in with "
+        "`cluster-secret`, and log in to other servers with it instead of `masterauth` and the "
+        "sentinels' passwords.",
+    ),
     Text(
         "aclfile",
         "",

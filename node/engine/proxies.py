@@ -35,7 +35,7 @@ from sentrio.node.engine.session import (
     Session,
 )
 from sentrio.node.protocol import refusals, retries
-from sentrio.node.protocol.resp import Error, Reply
+from sentrio.node.protocol.resp import Error, Reply, ReplyError
 
 RETRYABLE_ERRORS: Final = tuple(
     wire[1:] for wire in (*retries.REDIRECTS, retries.TRY_AGAIN, *retries.OUTAGES)
@@ -72,7 +72,19 @@ def is_sentinel(session: Session) -> bool:
     Every user may choose a name, with HELLO.
     """
     is_named = SENTINEL_NAME.fullmatch(session.info.name) is not None
-    return is_named and session.user.allows_subscription(HELLO_CHANNEL, False)
+    return is_named and session.engine.users.may_be_sentinel(session)
+
+
+def check_hello(session: Session) -> None:
+    """Raise ReplyError unless a client may publish to HELLO_CHANNEL.
+
+    Sentinels and the operator's tools log in at the addresses announced there, and sentinels follow
+    the master that a hello names. No sentinel sends its hellos through a router.
+    """
+    if serves_router(session) or not session.engine.users.may_be_sentinel(
+        session.caller or session
+    ):
+        raise ReplyError(refusals.HELLO_IS_RESERVED)
 
 
 def is_internal(session: Session) -> bool:

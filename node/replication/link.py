@@ -40,6 +40,8 @@ import trio
 
 from sentrio.node.client.errors import InvalidReply
 from sentrio.node.client.lines import LineReader
+from sentrio.node.config.logins import find_login
+from sentrio.node.config.syntax import encode
 from sentrio.node.engine.information import Fields
 from sentrio.node.engine.session import Session
 from sentrio.node.persistence.aof import OFF
@@ -586,12 +588,13 @@ class MasterLink:
         if config.boolean("tls-replication") and config.integer("tls-port"):
             port = config.integer("tls-port")
         port = config.integer("replica-announce-port") or port
+        login = find_login(config)
         return ReplicaInfo(
             port,
             READABLE_VERSION,
             config.raw_bytes("replica-announce-ip"),
-            config.raw_bytes("masteruser"),
-            config.raw_bytes("masterauth"),
+            encode(login.user),
+            encode(login.password),
             self.node_id.encode(),
             b"" if self._engine.cluster is None else self._engine.cluster.node_id.encode(),
             self.safeguard.make_claim(),

@@ -52,7 +52,8 @@ class Supervision(Component):
 
     @property
     def _is_subscribed(self) -> bool:
-        return HELLO_CHANNEL in self._pubsub.channels
+        subscribers = self._pubsub.channels.get(HELLO_CHANNEL, ())
+        return any(map(self.engine.users.may_be_sentinel, subscribers))
 
     def tick(self, now_ns: int) -> None:
         if self._is_subscribed:

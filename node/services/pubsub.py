@@ -14,7 +14,7 @@ from sentrio.node.engine.arguments import subcommand_error
 from sentrio.node.engine.command import Group, KeySpec
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.information import Fields, Section
-from sentrio.node.engine.proxies import ROUTER_NAME
+from sentrio.node.engine.proxies import HELLO_CHANNEL, ROUTER_NAME, check_hello
 from sentrio.node.engine.session import GATE_REPLY, GATE_SUBSCRIBED, Session
 from sentrio.node.keyspace.database import (
     EVENT_EVICTED,
@@ -456,6 +456,8 @@ class PubSub(Component):
     )
     def publish_command(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return how many times the message was sent: on this server, or for a router on all."""
+        if argv[1] == HELLO_CHANNEL:
+            check_hello(ctx)
         if self.engine.keyspace.undo_log is not None:
             count = self._hold_back(ctx, argv)
         else:

@@ -141,7 +141,9 @@ class Links:
     def _auth_request(self, instance: Instance) -> tuple[tuple[bytes, ...], ...]:
         """Return the AUTH request, if there is a password (``sentinelSendAuthIfNeeded``)."""
         state = self._machine.state
-        if isinstance(instance, Peer):
+        if state.control_secret:
+            user, password = "", state.control_secret
+        elif isinstance(instance, Peer):
             user, password = state.sentinel_user, state.sentinel_pass
             if not password:
                 user, password = "", state.requirepass

@@ -489,6 +489,7 @@ class SentinelState:
         self.sentinel_user = ""
         self.sentinel_pass = ""
         self.requirepass = ""
+        self.control_secret = ""  # if set, the password for all servers and sentinels
         self.deny_scripts_reconfig = True
         self.translations: list[Translation] = []  # announce-for, the most specific ones first
 

@@ -38,6 +38,7 @@ OWN = {
     *("metrics-port", "metrics-bind"),
     *("cluster-announce-for", "cluster-transaction-chunk-size", "cluster-open-slot-timeout"),
     *("cluster-secret", "cluster-previous-secret", "cluster-secret-optional"),
+    "protected-control",
     *("cluster", "router-timeout", "router-order"),
     *("router-colocation", "router-colocation-threshold"),
     "router-patience",  # retired: ok

@@ -91,7 +91,7 @@ class Release:
                 self.kubelet.pods[words[1]].execute(*words[3:])
             else:
                 self.plane.run(program, *(paths.get(word, word) for word in words))
-        encoded = self.plane.list("secrets")["sentrio"]["data"]["password"]
+        encoded = self.plane.list("secrets")["sentrio"]["data"]["cluster-secret"]
         self._password = base64.b64decode(encoded).decode()
         self.wait_until_healthy()
 

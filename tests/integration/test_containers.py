@@ -8,12 +8,13 @@ import shutil
 import signal
 import subprocess
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from sentrio.testing import Cluster, SentinelProcess, free_port, scale_timeout, wait_until
-from tests.containers import CONTAINER, ContainerNode, Programs, read_compose
+from tests.containers import COMPOSE_FILES, CONTAINER, ContainerNode, Programs, read_compose, record
 from tests.installation import ROOT
 from tests.scraping import find, http_get, scrape
 from tests.servers import node_command
@@ -255,6 +256,30 @@ def test_passwords_are_on_no_command_line(tmp_path: Path) -> None:
             assert client("CONFIG", "GET", "cluster-secret") == [b"cluster-secret", b'two "words']
     finally:
         node.stop()
+
+
+def test_containers_that_start_together_generate_one_secret(tmp_path: Path) -> None:
+    programs = Programs()
+    path = tmp_path / "secret"
+    variables = {"PASSWORD": "sesame", "PROTECTED_CONTROL": "yes", "SECRET_FILE": str(path)}
+    with ThreadPoolExecutor(6) as pool:
+        (secret,) = set(pool.map(lambda _: programs.run("secret", **variables).stdout, range(6)))
+    assert len(secret.strip()) == 64
+    assert (list(tmp_path.iterdir()), path.stat().st_mode & 0o77) == ([path], 0)
+    for role in ("node", "sentinel", "router"):
+        _, text = record([role], {**variables, "NODES": "a:1"})
+        assert {f'cluster-secret "{secret.strip()}"', "protected-control yes"} <= {
+            *text.split("\n")
+        }
+    assert programs.run("secret", **{**variables, "PROTECTED_CONTROL": "no"}).stdout == "sesame\n"
+
+
+@pytest.mark.parametrize("names", COMPOSE_FILES, ids=lambda names: names[-1])
+def test_all_containers_with_the_password_share_the_secret(names: tuple[str, ...]) -> None:
+    for name, service in read_compose(names)["services"].items():
+        if "PASSWORD" in service.get("environment", {}):
+            assert service["environment"]["SECRET_FILE"].startswith("/secrets/"), name
+            assert "secrets:/secrets" in service["volumes"], name
 
 
 def start_chaos(folder: Path, exit_code: int = 0, **variables: str) -> subprocess.Popen[str]:

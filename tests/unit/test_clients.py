@@ -754,6 +754,19 @@ def test_protected_mode(server: LocalServer, address: bytes, welcome: bool) -> N
     client.close()
 
 
+def test_protected_mode_does_not_lock_out_the_cluster_secret(server: LocalServer) -> None:
+    """An application may remove its own password, and sentinels must still be able to connect."""
+    server.connect()("CONFIG", "SET", "cluster-secret", "control", "protected-control", "yes")
+    client = Arrival(server, b"10.0.0.1:1")
+    for _ in range(2):
+        assert client("GET", "x") == NOAUTH
+        assert "DENIED" in repr(client("AUTH", "default", "anything"))
+        assert client("AUTH", "control") == OK
+        assert client("SET", "x", "1") == OK
+        client("RESET")
+    client.close()
+
+
 def test_reset(server: LocalServer) -> None:
     client = server.connect(3)
     client("CLIENT", "SETNAME", "me")

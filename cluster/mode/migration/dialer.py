@@ -12,10 +12,10 @@ from sentrio.node.client.codec import Reply, ReplyReader, encode_requests, raise
 from sentrio.node.client.connection import read_reply
 from sentrio.node.client.errors import ErrorReply, InvalidReply
 from sentrio.node.client.login import IDENTIFY
+from sentrio.node.config.logins import find_login
 
 if TYPE_CHECKING:
     from sentrio.cluster.mode.component import ClusterMode
-    from sentrio.node.config import Config
     from sentrio.node.server.server import Server
 
 CONNECT_SECONDS: Final = 5.0
@@ -83,17 +83,9 @@ class MigrationDialer:
         return stream, reply
 
     async def _log_in(self, stream: trio.abc.Stream) -> None:
-        login = find_login(self._config)
+        login = find_login(self._config).words()
         if login:
             raise_if_error(await _exchange(stream, encode_requests([("AUTH", *login)])))
-
-
-def find_login(config: Config) -> list[bytes]:
-    """Return the arguments of AUTH by which nodes log in to each other: none without a password."""
-    user, password = config.raw_bytes("masteruser"), config.raw_bytes("masterauth")
-    if not password:
-        return []
-    return [user, password] if user else [password]
 
 
 async def _check_identity(stream: trio.abc.Stream, node: ClusterNode, role: str) -> None:

@@ -10,7 +10,8 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.mode.migration.dialer import find_login
+from sentrio.node.config.logins import find_login
+from sentrio.node.config.syntax import encode
 from sentrio.node.protocol.resp import Error, Reply, ReplyError
 
 if TYPE_CHECKING:
@@ -29,9 +30,7 @@ def make_migrate(config: Config, target: ClusterNode, db: int, timeout_ms: int) 
     """Return a MIGRATE to another node, with this node's credentials but without KEYS."""
     port = target.client_port(config.boolean("tls-cluster"))
     words = [b"MIGRATE", target.ip.encode(), b"%d" % port, b"", b"%d" % db, b"%d" % timeout_ms]
-    if login := find_login(config):
-        words += [b"AUTH2" if len(login) == 2 else b"AUTH", *login]
-    return words
+    return [*words, *map(encode, find_login(config).migrate_words())]
 
 
 class OtherDatabases:

@@ -16,7 +16,7 @@ from sentrio.cluster.mode.modules.retries import Unavailable
 from sentrio.node.client.address import LOOPBACK, NodeAddress
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable, WrongPassword
-from sentrio.node.client.login import Credentials
+from sentrio.node.config.logins import find_login
 from sentrio.node.protocol import refusals, retries
 from sentrio.node.protocol.resp import ReplyError
 
@@ -113,7 +113,7 @@ class Links:
 
     async def _open(self, address: NodeAddress) -> AsyncConnection:
         config = self._server.config
-        credentials = Credentials(config.text("masteruser"), config.text("masterauth"))
+        credentials = find_login(config)
         network, source = self._server.tls.to_masters, config.text("bind-source-addr")
         connection = AsyncConnection(network, address, credentials, CONNECT_SECONDS, source=source)
         await connection.connect()

@@ -12,7 +12,7 @@ from sentrio.node.engine.command import Command
 NODE_DIRECTIVES: Final = (
     *("availability-zone", "bind", "cluster-announce-", "dbfilename", "dir", "metrics-", "port"),
     *("replica-announce-", "tls-"),
-    *("cluster-secret", "cluster-previous-secret"),
+    *("cluster-secret", "cluster-previous-secret", "protected-control"),
 )
 # Commands that a router sends to only one of our nodes.
 CONFIRMED: Final = frozenset((b"acl|setuser", b"acl|deluser", b"script|flush"))

@@ -225,6 +225,7 @@ def _draft_plan(request: DeployRequest, old: DeploymentPlan | None) -> Deploymen
         request.replicas,
         password=old.password if old else secrets.token_hex(SECRET_BYTES),
         cluster_secret=old.cluster_secret if old else secrets.token_hex(SECRET_BYTES),
+        protected_control=old.protected_control if old else True,
         tls=request.tls,
         client_names=old.client_names if old else (),
         image=request.image if request.compose else "",
@@ -295,4 +296,4 @@ def report(request: DeployRequest, plan: DeploymentPlan, hosts: Sequence[Host]) 
     display.say(f"  . {shlex.quote(str(request.folder / ADMIN_NAME))} && sentrio status --wait 120")
     display.step("\nApplications connect to the router of any host:")
     address = Address(hosts[0].name, ROUTER_PORT)
-    display.say(f"  {format_url(request.folder, plan, address, ':$SENTRIO_AUTH@')}")
+    display.say(f"  {format_url(request.folder, plan, address, ':$SENTRIO_APP_PASSWORD@')}")

@@ -69,17 +69,24 @@ class DeploymentPlan:
     """A cluster on several hosts. ``image`` is empty if systemd runs the servers, not Compose.
 
     All nodes have the same ``maxmemory``, since any of them may have to hold any shard.
-    ``client_names`` are in all certificates, beside each host's own.
+    ``client_names`` are in all certificates, beside each host's own. ``protected_control`` is off
+    in plans that predate it, whose sentinels log in with the password.
     """
 
     hosts: tuple[Host, ...]
     replicas: int
     password: str
     cluster_secret: str
+    protected_control: bool = False
     tls: bool = False
     client_names: Sequence[str] = ()
     image: str = ""
     maxmemory: int = 0
+
+    @property
+    def operator_password(self) -> str:
+        """The password for the operator's tools."""
+        return self.cluster_secret if self.protected_control else self.password
 
     @property
     def nodes(self) -> list[Address]:

@@ -78,11 +78,10 @@ def _describe_node(plan: DeploymentPlan, host: Host, number: int) -> Service:
         "# A node. CONFIG REWRITE saves changed settings in this file.",
         *_describe_access(plan, host, name, port, metrics_port),
         *(["tls-cluster yes"] if plan.tls else []),
-        f"masterauth {plan.password}",
+        *_describe_login(plan, "masterauth"),
         f"bind-source-addr {host.ip}",
         "",
         "cluster-enabled yes",
-        f"cluster-secret {plan.cluster_secret}",
         f"cluster-announce-ip {host.ip}",
         *([f"availability-zone {host.zone}"] if host.zone else []),
         f"cluster-databases {DATABASES}",
@@ -96,7 +95,7 @@ def _describe_node(plan: DeploymentPlan, host: Host, number: int) -> Service:
         "cluster-replica-no-failover yes",
         "sync-replication yes",
         f"sync-sentinels {' '.join(map(str, plan.sentinels))}",
-        f"sync-sentinel-pass {plan.password}",
+        *_describe_login(plan, "sync-sentinel-pass"),
         "repl-diskless-sync-delay 0",
         "appendonly yes",
         "",
@@ -121,7 +120,7 @@ def _describe_sentinel(plan: DeploymentPlan, host: Host) -> Service:
         "",
         f"sentinel announce-ip {host.ip}",
         f"sentinel monitor-cluster {CLUSTER_NAME} {entry.host} {entry.port} {quorum}",
-        f"sentinel auth-pass {CLUSTER_NAME} {plan.password}",
+        *_describe_login(plan, f"sentinel auth-pass {CLUSTER_NAME}"),
         f"sentinel down-after-milliseconds {CLUSTER_NAME} {DOWN_AFTER_MS}",
         f"sentinel failover-timeout {CLUSTER_NAME} {FAILOVER_TIMEOUT_MS}",
     ]
@@ -168,7 +167,7 @@ def _describe_form(plan: DeploymentPlan) -> Service:
 
 def format_form_environment(plan: DeploymentPlan) -> str:
     """Return the file FORM_ENVIRONMENT, which keeps the password off the command line."""
-    return _join([f"SENTRIO_AUTH={plan.password}", f"XDG_STATE_HOME={DATA_FOLDER}/form"])
+    return _join([f"SENTRIO_AUTH={plan.operator_password}", f"XDG_STATE_HOME={DATA_FOLDER}/form"])
 
 
 def _describe_access(
@@ -181,6 +180,8 @@ def _describe_access(
     yield f"bind {host.ip}"
     yield f"port {0 if plan.tls else port}"
     yield f"requirepass {plan.password}"
+    yield f"cluster-secret {plan.cluster_secret}"
+    yield f"protected-control {'yes' if plan.protected_control else 'no'}"
     if plan.tls:
         yield f"tls-port {port}"
         yield f"tls-cert-file {TLS_FOLDER}/tls.crt"
@@ -189,6 +190,10 @@ def _describe_access(
         yield "tls-auth-clients optional"
         if name != "router":
             yield "tls-replication yes"
+
+
+def _describe_login(plan: DeploymentPlan, directive: str) -> list[str]:
+    return [] if plan.protected_control else [f"{directive} {plan.password}"]
 
 
 def _join(lines: Sequence[str]) -> str:

@@ -196,6 +196,8 @@ def _admits_plain_links(node: ServerFacts) -> bool:
 
 
 def _lacks_masterauth(node: ServerFacts) -> bool:
+    if node.settings.get("protected-control") == "yes":
+        return False
     expected, found = node.settings.get("requirepass"), node.settings.get("masterauth")
     return found != expected if expected else not node.is_open and not found
 

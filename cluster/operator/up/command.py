@@ -250,7 +250,7 @@ def up(
         if warning and not options["node_command"]:
             click.echo(f"{warning}\n", err=True)
         try:
-            pid, connected = launch(plan, folder, "ready" if wait else "follow")
+            pid, connected, plan = launch(plan, folder, "ready" if wait else "follow")
         except FolderInUse:
             size = read_size(folder)
             if "shards" in given and (given["shards"] != size["shards"] or RESIZING in size):

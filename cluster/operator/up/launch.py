@@ -33,6 +33,7 @@ from sentrio.cluster.operator.deployment.local.plan import (
 )
 from sentrio.cluster.operator.up.ports import claim_next_port, claim_ports
 from sentrio.cluster.operator.up.requests import FOLLOWING_REQUESTS, ControlHandlers
+from sentrio.cluster.operator.up.secret import add_cluster_secret
 from sentrio.cluster.operator.up.supervisor import ClusterSupervisor
 from sentrio.node.client.address import LOOPBACK
 from sentrio.node.system.bug_log import record_bug
@@ -41,12 +42,12 @@ DRAIN_TIMEOUT_SECONDS: Final = 10.0
 """How long to wait at exit for clients to read their final replies."""
 
 
-def launch(plan: ClusterPlan, folder: Path, request: str) -> tuple[int, socket.socket]:
-    """Start the supervisor. Return its process ID, and a connection that will answer ``request``.
+def launch(plan: ClusterPlan, folder: Path, request: str) -> tuple[int, socket.socket, ClusterPlan]:
+    """Start the supervisor. Return its process ID, a connection to it, and the completed plan.
 
-    If the connection is closed before the answer, the cluster is stopped. The cluster therefore
-    does not outlive the program that started it. Must be called before threads or an event loop
-    exist. Raises FolderInUse, Refused.
+    The connection will answer ``request``. If it is closed before the answer, the cluster is
+    stopped. The cluster therefore does not outlive the program that started it. Must be called
+    before threads or an event loop exist. Raises FolderInUse, Refused.
     """
     with contextlib.ExitStack() as claims:
         claims.enter_context(claim_folder(folder, plan))
@@ -58,6 +59,7 @@ def launch(plan: ClusterPlan, folder: Path, request: str) -> tuple[int, socket.s
             console=_claim_optional_port(claims, plan.console, CONSOLE_PORT, "--console"),
         )
         listener = claims.enter_context(listen(folder))
+        plan = add_cluster_secret(plan, folder)
         if plan.tls:
             certificates.prepare(folder)
         ours, theirs = socket.socketpair()
@@ -67,7 +69,7 @@ def launch(plan: ClusterPlan, folder: Path, request: str) -> tuple[int, socket.s
         pid = os.fork()
         if pid:
             theirs.close()
-            return pid, ours
+            return pid, ours, plan
         code = EXIT_PROBLEMS
         try:
             ours.close()

@@ -38,7 +38,11 @@ from sentrio.cluster.operator.deployment.local.folder import (
     sentinel_home,
     write_size,
 )
-from sentrio.cluster.operator.deployment.local.plan import SENTINEL_COMMAND, ClusterPlan
+from sentrio.cluster.operator.deployment.local.plan import (
+    SECRET_NAME,
+    SENTINEL_COMMAND,
+    ClusterPlan,
+)
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.forming import check_memory
 from sentrio.cluster.operator.up.formation import form, reshape
@@ -290,6 +294,8 @@ class ClusterSupervisor:
         else:
             seconds = trio.current_time() - began
             self.log(f"The cluster is ready after {seconds:.1f} s: {plan}")
+        if plan.is_control_protected:
+            self.log(f"The password for operators is the secret in {self.folder / SECRET_NAME}")
         self.log(f"Connect with: {plan.connect_command(self.folder)}")
         if plan.router:
             self.log(f"Without cluster support: {plan.router_command(self.folder)}")
@@ -313,7 +319,9 @@ class ClusterSupervisor:
         """Start the sentinels, if there are any. Raises Failed."""
         for address in self.plan.sentinel_addresses:
             home = sentinel_home(self.folder, address)
-            words = [*SENTINEL_COMMAND, str(home / CONFIG_NAME)]
+            # A sentinel saves these directives, so one of an earlier run may have to be undone.
+            secret_words = self.plan.secret_words or ["--protected-control", "no"]
+            words = [*SENTINEL_COMMAND, str(home / CONFIG_NAME), *secret_words]
             self.sentinels.append(self._start(words, home, address))
 
     async def _adjust_sentinels(self) -> None:

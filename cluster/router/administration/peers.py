@@ -130,7 +130,8 @@ class Peers:
             self._has_warned = True
             self._log.warning(
                 "`sentrio top` and other routers cannot find this router, because its user may not "
-                "announce it. Give that user +cluster|routers and +cluster|router_announce."
+                "announce it. Give that user +cluster|routers and +cluster|router_announce, or "
+                "give the router the nodes' cluster-secret and protected-control."
             )
 
     async def list_clients(self, node: UpstreamNode) -> bytes:
@@ -151,7 +152,8 @@ class Peers:
         The other router answers for itself alone.
         """
         password = client.password
-        if client.user == DEFAULT:  # then `password` may be that of the nodes
+        is_operator = self._dispatcher.engine.users.operator.accepts(password)
+        if client.user == DEFAULT and not is_operator:  # then `password` may be that of the nodes
             password = self._config.raw_bytes("requirepass") or password
         connection, client_id = await self._log_in(address, client.user, password)
         if not self.is_own(client_id):

@@ -50,6 +50,8 @@ class AuthGate:
         config = self._config
         if not config.text("requirepass") or user not in (b"", DEFAULT):
             return user, password
+        if self._dispatcher.engine.users.operator.accepts(password):
+            return DEFAULT, password
         if not self._default.accepts(password):
             return None
         is_default = config.raw_bytes("masteruser") in (b"", DEFAULT)

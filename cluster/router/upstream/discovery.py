@@ -46,7 +46,8 @@ AUTH_CHECK_INTERVAL_SECONDS: Final = (
 
 LOGIN_REMEDY: Final = (
     "Restart the router with the nodes' password as requirepass, or with a user that has all "
-    "rights as masteruser and masterauth."
+    "rights as masteruser and masterauth. If the nodes have protected-control, give the router "
+    "that and their cluster-secret."
 )
 
 
@@ -79,6 +80,7 @@ class Discovery:
         self._log = log
         self._seeds = [dispatcher.find_target(*address) for address in seeds]
         self._credentials = Credentials()
+        self._default_password: str | None = None
         self._probes: dict[UpstreamNode, UpstreamProbe] = {}  # the node to ask next comes first
         # The IDs of the masters with slots, and of them and their replicas.
         self._masters: set[str] = set()
@@ -94,8 +96,12 @@ class Discovery:
         """Schedule an early refresh, because a redirect or failure suggests a stale slot map."""
         self._refresh_requested.set()
 
-    def log_in(self, credentials: Credentials) -> None:
-        """Use other credentials for all connections from now on."""
+    def log_in(self, credentials: Credentials, default_password: str | None) -> None:
+        """Use other credentials for all connections from now on.
+
+        ``default_password`` is that of the nodes' default user, or None if the router keeps none.
+        """
+        self._default_password = default_password
         self._credentials = credentials
         for target in list(self._probes):
             self._forget(target)
@@ -221,13 +227,11 @@ class Discovery:
             return
         self._auth_check_due = trio.current_time() + AUTH_CHECK_INTERVAL_SECONDS
         credentials = self._credentials
-        is_default = credentials.user == "default"
+        known = self._default_password
         with contextlib.suppress(Unreachable):
-            is_required, is_wrong = await probe.try_password(
-                credentials.password if is_default else ""
-            )
+            is_required, is_wrong = await probe.try_password(known or "")
             self._password_listener.set_password_required(is_required)
-            if is_default and is_wrong and (password := await probe.fetch_shared_password()):
+            if known is not None and is_wrong and (password := await probe.fetch_shared_password()):
                 if await self._is_accepted(password) and self._credentials is credentials:
                     self._log.notice("Adopting the requirepass that was set through another router")
                     self._password_listener.adopt_password(password)

@@ -53,7 +53,10 @@ STALLED: Final = (
     "a replica in its in-sync set is silent, and no majority of sync-sentinels records its "
     "removal, or the append-only file cannot be synced."
 )
-CONNECTION_DIRECTIVES: Final = ("sync-sentinels", "sync-sentinel-user", "sync-sentinel-pass")
+CONNECTION_DIRECTIVES: Final = (
+    *("sync-sentinels", "sync-sentinel-user", "sync-sentinel-pass"),
+    *("protected-control", "cluster-secret"),
+)
 DIRECTIVES: Final = (
     *("sync-replication", "sync-master-name", "sync-replica-timeout", "sync-eligible"),
     *("min-sync-replicas", "replica-priority", "appendonly", "appendfsync"),

@@ -15,7 +15,7 @@ import trio
 from sentrio.node.client.address import parse_address
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
-from sentrio.node.client.login import Credentials
+from sentrio.node.config.logins import find_login
 from sentrio.node.replication.sync.machine.codec import decode, encode
 from sentrio.node.replication.sync.machine.messages import VoteRequest, VoteResponse
 from sentrio.node.system.network import MIN_TLS_HANDSHAKE_TIMEOUT_SECONDS
@@ -74,9 +74,7 @@ class SentinelConnections:
 
     async def _serve(self, sentinel: str, mailbox: _Mailbox) -> None:
         config = self._server.config
-        credentials = Credentials(
-            config.text("sync-sentinel-user"), config.text("sync-sentinel-pass")
-        )
+        credentials = find_login(config, "sync-sentinel-user", "sync-sentinel-pass")
         network = self._server.tls.to_masters
         connection = AsyncConnection(network, parse_address(sentinel), credentials, TIMEOUT_SECONDS)
         with mailbox.scope, closing(connection):

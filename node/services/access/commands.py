@@ -13,7 +13,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.acl.categories import list_categories
-from sentrio.node.acl.user import User
+from sentrio.node.acl.control import is_reserved
+from sentrio.node.acl.user import COMMAND, Denial, User
 from sentrio.node.acl.users import (
     BAD_NAME,
     DEFAULT,
@@ -322,6 +323,8 @@ class AccessControl(Component):
         if not command.accepts(len(request)):
             raise arity_error(command.name)
         denial = user.check(command, request, ctx.db.index)
+        if denial is None and self.users.is_control_protected and is_reserved(command):
+            denial = Denial(COMMAND, command.name)
         return OK if denial is None else denial.detail(user.name)
 
     @GROUP.command(

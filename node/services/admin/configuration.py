@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.config import LoadingError, SetError
+from sentrio.node.config.directives import ENCODINGS, MEMORY, MONITORING
 from sentrio.node.config.rewriting import rewrite_file
 from sentrio.node.config.syntax import decode
 from sentrio.node.engine.arguments import SYNTAX_ERROR
@@ -13,7 +14,7 @@ from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
-from sentrio.node.protocol import pattern
+from sentrio.node.protocol import pattern, refusals
 from sentrio.node.protocol.resp import OK, Encoded, Map, Reply, ReplyError, Status, encode
 from sentrio.node.system.files import explain
 
@@ -28,6 +29,11 @@ GROUP.container("config", since="2.0.0", summary="A container for server configu
 MAX_CACHED_REPLIES: Final = 64
 MAX_CACHED_REPLY_BYTES: Final = 32 * 1024
 
+# All that `protected-control` lets an application set. The two exceptions decide whether a busy
+# server answers sentinels, and whether it disconnects them.
+APPLICATION_DIRECTIVES: Final = frozenset(
+    ("requirepass", *(each.name for each in (*MEMORY, *ENCODINGS, *MONITORING)))
+) - {"busy-reply-threshold", "maxmemory-clients"}
 
 HELP: Final = (
     "CONFIG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
@@ -53,8 +59,8 @@ class Configuration(Component):
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
         self._server = server
-        # Replies of CONFIG GET by protocol and patterns, valid for `_cached_snapshot`.
-        self._replies: dict[tuple[int, tuple[bytes, ...]], Encoded] = {}
+        # Replies of CONFIG GET by protocol, kind of user and patterns, for `_cached_snapshot`.
+        self._replies: dict[tuple[int, bool, tuple[bytes, ...]], Encoded] = {}
         self._cached_snapshot: object = None
 
     def groups(self) -> Sequence[Group]:
@@ -77,15 +83,23 @@ class Configuration(Component):
         if self._cached_snapshot is not config.snapshot or len(self._replies) >= MAX_CACHED_REPLIES:
             self._cached_snapshot = config.snapshot
             self._replies = {}
-        cache_key = (ctx.protocol, tuple(argv[2:]))
+        is_application = self.engine.users.is_application(ctx)
+        cache_key = (ctx.protocol, is_application, tuple(argv[2:]))
         reply = self._replies.get(cache_key)
         if reply is None:
             found = config.get(argv[2:], _compile)
+            if is_application:
+                found = {name: value for name, value in found.items() if not self._is_secret(name)}
             items = [part for pair in found.items() for part in pair]
             reply = Encoded(encode(Map(items), ctx.protocol))
             if sum(map(len, argv)) + len(reply.wire) <= MAX_CACHED_REPLY_BYTES:
                 self._replies[cache_key] = reply
         return reply
+
+    def _is_secret(self, name: bytes) -> bool:
+        """Return whether a directive is hidden from applications."""
+        directive = self.engine.config.find(decode(name))
+        return directive is not None and directive.sensitive and directive.name != "requirepass"
 
     @GROUP.command(
         "config|set",
@@ -111,6 +125,11 @@ class Configuration(Component):
             directive = config.find(name)
             if directive is not None and directive.sensitive:
                 args.redact()
+        if self.engine.users.is_application(ctx):
+            for directive in (config.find(name) for name, _ in pairs):
+                if directive is not None and directive.name not in APPLICATION_DIRECTIVES:
+                    subject = b"The directive '%b'" % directive.name.encode()
+                    raise ReplyError(refusals.NEEDS_CLUSTER_SECRET % subject)
         try:
             config.set(pairs, local=ctx.socket.is_local, loading=self._server.loading)
         except LoadingError as error:

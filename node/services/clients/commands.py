@@ -346,7 +346,11 @@ class Clients(Component):
 
         Raises an error if no client has the address.
         """
-        sessions = list(self.engine.sessions.values())
+        sessions = [
+            each
+            for each in self.engine.sessions.values()
+            if self.engine.users.may_disturb(ctx, each)
+        ]
         if len(argv) == 3:
             found = [session for session in sessions if has_address(argv[2], session)]
             if not found:
@@ -393,7 +397,9 @@ class Clients(Component):
             elif reason != b"TIMEOUT":
                 raise ReplyError(b"ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
         session = self.engine.sessions.get(integer(argv[2]))
-        return int(session is not None and self.engine.blocking.unblock(session, error))
+        if session is None or not self.engine.users.may_disturb(ctx, session):
+            return 0
+        return int(self.engine.blocking.unblock(session, error))
 
     @GROUP.command(
         "client|help",

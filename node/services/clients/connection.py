@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.config import ConfigError, ConfigFileError
+from sentrio.node.config.logins import CONTROL_DIRECTIVES
 from sentrio.node.engine.arguments import REDACTED, SYNTAX_ERROR, arity_error, cut_at_nul, integer
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
@@ -128,8 +130,13 @@ class Connections(Component):
         server.config.on_change(("protected-mode", "availability-zone"), self._configure)
         self.engine.on_modules_changed.append(self._configure)
         server.config.on_set("requirepass", self._set_password)
+        server.config.on_change((*CONTROL_DIRECTIVES, "requirepass"), self._configure_control)
         self._configure()
         self._set_password()
+        try:
+            self._configure_control()
+        except ConfigError as error:
+            raise ConfigFileError(str(error)) from None
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
@@ -143,18 +150,46 @@ class Connections(Component):
         self._users.default.set_password(self.engine.config.raw_bytes("requirepass"))
         self.update_all_gates()
 
+    def _configure_control(self) -> None:
+        config = self.engine.config
+        is_protected = config.boolean("protected-control")
+        secret = config.raw_bytes("cluster-secret")
+        if is_protected and not secret:
+            raise ConfigError("protected-control needs a cluster-secret. Set one.")
+        secrets = [secret, config.raw_bytes("cluster-previous-secret")] if secret else []
+        # Where the password also closes the bus, its holders remain the default user.
+        ordinary = b"" if is_protected else config.raw_bytes("requirepass")
+        self._users.set_secrets([each for each in secrets if each and each != ordinary])
+        self._users.is_control_protected = is_protected
+
     # Authentication.
+
+    def _is_kept_out(self, session: Session) -> bool:
+        """Return whether protected mode applies to a client."""
+        return (
+            self._protected
+            and self._users.default.needs_no_password
+            and not session.socket.is_local
+        )
 
     def check_new_client(self, connection: Connection) -> bool:
         """Check a new client before its first request. Return False to reject it."""
         session = connection.session
-        default = self._users.default
-        if self._protected and default.needs_no_password and not session.socket.is_local:
+        is_kept_out = self._is_kept_out(session)
+        # Otherwise an application could lock out the sentinels by removing its password.
+        if is_kept_out and not self._users.is_control_protected:
             session.out.append(encode_error(DENIED))
             return False
-        session.authenticated = default.is_open
+        session.authenticated = self._is_open_to(session)
         self._update_gates(session, connection)
         return True
+
+    def _is_open_to(self, session: Session) -> bool:
+        """Return whether a client needs no login."""
+        return self._users.default.is_open and not self._needs_secret(session)
+
+    def _needs_secret(self, session: Session) -> bool:
+        return self._users.is_control_protected and self._is_kept_out(session)
 
     def update_all_gates(self) -> None:
         """Check all clients again, after users have changed.
@@ -175,7 +210,7 @@ class Connections(Component):
         """Restrict the client if it must authenticate, or if its user has limited permissions."""
         if session.is_replaying:
             return
-        unauthenticated = not session.authenticated and not self._users.default.is_open
+        unauthenticated = not session.authenticated and not self._is_open_to(session)
         session.set_gate(GATE_UNAUTHENTICATED, unauthenticated)
         session.set_gate(GATE_RESTRICTED, not session.user.unlimited)
         if connection is not None:
@@ -184,7 +219,7 @@ class Connections(Component):
     def reset_user(self, session: Session) -> None:
         """Switch the client to the default user, authenticated if no password is required."""
         session.user = self._users.default
-        session.authenticated = session.user.is_open
+        session.authenticated = self._is_open_to(session)
         self._update(session)
 
     def log_in(self, session: Session, user: User) -> None:
@@ -195,8 +230,10 @@ class Connections(Component):
 
     def authenticate(self, session: Session, name: bytes, password: bytes, command: bytes) -> None:
         """Log in with a password, for AUTH or HELLO. Raises ReplyError if it is wrong."""
-        user = self._users.find(name)
-        if user is None or not user.accepts(password):
+        user = self._users.find_login(name, password)
+        if user is not self._users.operator and self._needs_secret(session):
+            raise ReplyError(DENIED)
+        if user is None:
             for notify in self.on_wrong_password:
                 notify(session, name, command)
             raise ReplyError(WRONG_PASSWORD)
@@ -225,7 +262,12 @@ class Connections(Component):
             user = argv[1]
             argv[1] = REDACTED
         argv[-1] = REDACTED
-        if len(argv) == 2 and self._users.default.needs_no_password:
+        users = self._users
+        if (
+            len(argv) == 2
+            and users.default.needs_no_password
+            and not users.operator.accepts(password)
+        ):
             raise ReplyError(NO_PASSWORD)
         self.authenticate(ctx, user, password, argv[0])
         return OK

@@ -61,7 +61,7 @@ class TrackingOptions:
 
     __slots__ = ("redirect", "is_bcast", "is_optin", "is_optout", "is_noloop", "prefixes")
 
-    def __init__(self, argv: list[bytes], sessions: dict[int, Session]) -> None:
+    def __init__(self, argv: list[bytes], ctx: Session) -> None:
         self.redirect = 0
         self.is_bcast = self.is_optin = self.is_optout = self.is_noloop = False
         self.prefixes: list[bytes] = []
@@ -72,7 +72,8 @@ class TrackingOptions:
                 if self.redirect:
                     raise ReplyError(TWO_CLIENTS)
                 self.redirect = integer(args.take())
-                if self.redirect not in sessions:
+                target = ctx.engine.sessions.get(self.redirect)
+                if target is None or not ctx.engine.users.may_disturb(ctx, target):
                     raise ReplyError(NO_CLIENT)
             elif option == b"prefix":
                 self.prefixes.append(args.take())
@@ -243,7 +244,7 @@ class Tracking(Component):
     )
     def track(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Begin to track keys with the given options (ON), or end it (OFF)."""
-        options = TrackingOptions(argv, self.engine.sessions)
+        options = TrackingOptions(argv, ctx)
         word = argv[2].upper()
         if word == b"OFF":
             self.session_reset(ctx)

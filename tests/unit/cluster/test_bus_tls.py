@@ -52,6 +52,7 @@ def test_both_ends_must_present_the_secret(intruder: list[bytes]) -> None:
 
 def test_a_client_without_a_certificate_is_refused() -> None:
     anonymous = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    anonymous.set_ecdh_curve("prime256v1")
     anonymous.check_hostname = False
     anonymous.verify_mode = ssl.CERT_NONE
     with pytest.raises(Malformed, match="did not return a certificate"):

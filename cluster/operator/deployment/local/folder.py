@@ -6,6 +6,7 @@
 | `up.lock` | locked while the cluster runs |
 | `up.sock` | the supervisor's control socket (see `control.py`) |
 | `up.log` | the supervisor's log |
+| `secret.conf` | the generated `cluster-secret`, if the cluster has a password |
 | `7000`, `sentinel-27000` ... | the folders of the nodes and sentinels, by port |
 | `router`, `console` | the folders of the router and the console |
 | `backups` | the backups that were taken in the console |

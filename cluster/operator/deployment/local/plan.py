@@ -37,6 +37,8 @@ TLS_ARGUMENTS: Final = (
     *("--port", "0", "--tls-cluster", "yes"),
     *(word for name, value in DIRECTIVES.items() for word in (f"--{name}", value)),
 )
+SECRET_NAME: Final = "secret.conf"
+"""The file with `cluster-secret`, beside the servers' folders. Command lines are not private."""
 DATABASES: Final = 16
 """The nodes' `cluster-databases`: as many as one server has."""
 DOWN_AFTER_MS: Final = 2000
@@ -52,7 +54,8 @@ class ClusterPlan:
     ``metrics_port`` is 0 if the nodes serve no metrics, and ``router`` and ``console`` are 0 if
     there is none.
     ``directives`` are words for the command line of every node, and those about routing for the
-    router's.
+    router's. ``secret`` is the value of --password, and ``cluster_secret`` is generated at the
+    start of a cluster with a password.
     """
 
     shards: int
@@ -69,6 +72,7 @@ class ClusterPlan:
     user: str = ""
     secret: str = ""
     directives: tuple[str, ...] = ()
+    cluster_secret: str = ""
 
     def __str__(self) -> str:
         each = "1 replica" if self.replicas == 1 else f"{self.replicas or 'no'} replicas"
@@ -117,7 +121,7 @@ class ClusterPlan:
 
     @property
     def password(self) -> str:
-        """The password with which this program and the servers log in, or an empty text."""
+        """The password of ``user``, or else of the default user, or an empty text."""
         return self.secret if self.user else self.requirepass
 
     @property
@@ -127,8 +131,30 @@ class ClusterPlan:
 
     @property
     def credentials(self) -> Credentials:
-        """The user and password for connecting to the nodes."""
+        """The user and password with which this program and the servers log in."""
+        if self.is_control_protected:
+            return Credentials("", self.cluster_secret)
         return Credentials(self.user, self.password)
+
+    @property
+    def is_control_protected(self) -> bool:
+        """Whether the password is for applications only. A ``user`` is the operator's own."""
+        is_declined = find_directive(self.directives, "protected-control").lower() == "no"
+        return bool(self.cluster_secret) and not self.user and not is_declined
+
+    @property
+    def secret_words(self) -> list[str]:
+        """The words for the command line of every server that name the cluster secret."""
+        if not self.cluster_secret:
+            return []
+        protection = "yes" if self.is_control_protected else "no"
+        return ["--include", f"../{SECRET_NAME}", "--protected-control", protection]
+
+    def _login_words(self, user: str, password: str) -> list[str]:
+        """Return the two directives by which a server logs in, unless it uses the secret."""
+        if self.is_control_protected or not self.password:
+            return []
+        return [*((user, self.user) if self.user else ()), password, self.password]
 
     def connect_command(self, folder: Path) -> str:
         """Return the redis-cli command that connects to the cluster in ``folder``."""
@@ -158,7 +184,6 @@ class ClusterPlan:
         If sentinels monitor the cluster, the replicas' own automatic failover is disabled.
         """
         metrics = self.metrics_port + address.port - self.port
-        is_bus_closed = self.password and self.has_sentrio_nodes
         return [
             *(shlex.split(self.node_command) if self.node_command else NODE_COMMAND),
             *("--tls-port" if self.tls else "--port", str(address.port), "--bind", address.host),
@@ -174,9 +199,8 @@ class ClusterPlan:
             *(("--metrics-port", str(metrics)) if self.metrics_port else ()),
             *(("--requirepass", self.requirepass) if self.requirepass else ()),
             # A replica logs in to its master, which has the same users.
-            *(("--masteruser", self.user) if self.user else ()),
-            *(("--masterauth", self.password) if self.password else ()),
-            *(("--cluster-secret", self.password) if is_bus_closed else ()),
+            *self._login_words("--masteruser", "--masterauth"),
+            *self.secret_words,
             *self._sync_words(),
             *self.directives,
         ]
@@ -196,8 +220,7 @@ class ClusterPlan:
             return []
         return [
             *("--sync-replication", "yes", "--sync-sentinels", *map(str, self.sentinel_addresses)),
-            *(("--sync-sentinel-user", self.user) if self.user else ()),
-            *(("--sync-sentinel-pass", self.password) if self.password else ()),
+            *self._login_words("--sync-sentinel-user", "--sync-sentinel-pass"),
         ]
 
     @property
@@ -217,8 +240,8 @@ class ClusterPlan:
             *("--cluster", ",".join(map(str, self.addresses))),
             *("--tls-port" if self.tls else "--port", str(self.router), "--bind", LOOPBACK),
             *(TLS_ARGUMENTS if self.tls else ()),
-            *(("--masteruser", self.user) if self.user else ()),
-            *(("--masterauth", self.password) if self.password else ()),
+            *self._login_words("--masteruser", "--masterauth"),
+            *self.secret_words,
             *(("--databases", databases) if databases else ()),
             *self._select_router_directives(),
         ]

@@ -110,12 +110,18 @@ volumeMounts:
 env:
   - name: POD_NAME
     valueFrom: {fieldRef: {fieldPath: metadata.name}}
-  {{- /* The second one is for `kubectl exec ... sentrio cluster`. */}}
-  {{- range list "PASSWORD" "SENTRIO_AUTH" }}
+  {{- /* The variables ending in _AUTH are for `kubectl exec ... sentrio cluster`, which prefers SENTRIO_AUTH. */}}
+  {{- range list "PASSWORD" "REDISCLI_AUTH" }}
   - name: {{ . }}
     valueFrom:
       secretKeyRef: {name: {{ include "sentrio.secretName" $ | quote }}, key: password}
   {{- end }}
+  {{- range $variable, $key := dict "CLUSTER_SECRET" "cluster-secret" "SENTRIO_AUTH" "cluster-secret" "PREVIOUS_CLUSTER_SECRET" "previous-cluster-secret" }}
+  - name: {{ $variable }}
+    valueFrom:
+      secretKeyRef: {name: {{ include "sentrio.secretName" $ | quote }}, key: {{ $key }}, optional: true}
+  {{- end }}
+  - {name: PROTECTED_CONTROL, value: "yes"}
   {{- if .Values.tls.enabled }}
   - {name: TLS, value: /tls}
   {{- end }}
@@ -185,7 +191,7 @@ volumeClaimTemplates:
 
 {{/* A mapping of directives as arguments. YAML has made booleans of yes and no, and floats of numbers. */}}
 {{- define "sentrio.directives" -}}
-{{- $own := "^(bind|port|dir|requirepass|masterauth|appendonly|replicaof|metrics-.*|tls-(port|cluster|replication|(ca-)?cert-file|key-file)|sync-(replication|sentinels|sentinel-pass)|cluster(-enabled|-port|-secret|-previous-secret|-allow-replica-migration|-announce-(ip|hostname))?)$" -}}
+{{- $own := "^(bind|port|dir|requirepass|masterauth|protected-control|appendonly|replicaof|metrics-.*|tls-(port|cluster|replication|(ca-)?cert-file|key-file)|sync-(replication|sentinels|sentinel-pass)|cluster(-enabled|-port|-secret|-previous-secret|-allow-replica-migration|-announce-(ip|hostname))?)$" -}}
 {{- range $name, $value := . }}
 {{- if regexMatch $own $name }}
 {{- fail (printf "The chart sets the directive %s itself. Remove it from `config`." $name) }}

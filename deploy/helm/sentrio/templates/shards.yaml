@@ -59,11 +59,6 @@ spec:
               value: $(POD_NAME).{{ include "sentrio.nodeDomain" $ }}
             - name: ANNOUNCE_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
-            {{- range $variable, $key := dict "CLUSTER_SECRET" "cluster-secret" "PREVIOUS_CLUSTER_SECRET" "previous-cluster-secret" }}
-            - name: {{ $variable }}
-              valueFrom:
-                secretKeyRef: {name: {{ include "sentrio.secretName" $ | quote }}, key: {{ $key }}, optional: true}
-            {{- end }}
             # A replica that migrated to another shard would escape the anti-affinity.
             - name: OPTIONS
               value: >-

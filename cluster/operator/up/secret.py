@@ -1,0 +1,37 @@
+"""The cluster secret of `sentrio up`."""
+
+from __future__ import annotations
+
+import secrets
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.deployment.local.plan import SECRET_NAME, ClusterPlan, find_directive
+from sentrio.cluster.operator.up.sentinels import read_directive
+from sentrio.node.protocol.words import quote_if_needed
+from sentrio.node.system.replacement import replace_file
+
+SECRET_BYTES: Final = 32
+
+
+def add_cluster_secret(plan: ClusterPlan, folder: Path) -> ClusterPlan:
+    """Return the plan with the folder's secret, which is generated if need be. Raises Refused.
+
+    A cluster without a password has none, and neither has one of Redis's nodes.
+    """
+    if not plan.password or not plan.has_sentrio_nodes:
+        return plan
+    path = folder / SECRET_NAME
+    secret = (
+        find_directive(plan.directives, "cluster-secret")
+        or read_directive(path, b"cluster-secret")
+        or secrets.token_hex(SECRET_BYTES)
+    )
+    quoted = quote_if_needed(secret.encode(errors="surrogateescape"))
+    try:
+        replace_file(str(path), b"cluster-secret %b\n" % quoted, 0o600)
+    except OSError as error:
+        raise Refused(f"{path}: {error.strerror}") from None
+    return replace(plan, cluster_secret=secret)

@@ -1,0 +1,48 @@
+"""What `protected-control` reserves for those who log in with `cluster-secret`.
+
+These are the deployment's own programs and its operators. Everyone else is an application's user,
+whatever its ACL rules say, and must be unable to influence a failover or to learn the secret.
+
+The lists name what stays available, so a new administrative command is reserved from the start.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from sentrio.node.engine.command import Command
+
+# The administrative commands and containers that remain subject to the ACL alone. The handlers of
+# CONFIG GET, CONFIG SET, CLIENT KILL and CLIENT UNBLOCK restrict their arguments.
+UNRESERVED: Final = frozenset(
+    (
+        *(b"acl", b"config", b"commandlog", b"hotkeys", b"latency", b"slowlog"),
+        *(b"bgrewriteaof", b"bgsave", b"lastsave", b"module|list", b"monitor", b"role"),
+        *(b"client|kill", b"client|list", b"client|no-evict", b"client|unblock"),
+        *(b"cluster|count-failure-reports", b"cluster|getslotmigrations", b"cluster|routers"),
+        *(b"cluster|replicas", b"cluster|slaves"),
+        *(b"sentinel|ckquorum", b"sentinel|cluster", b"sentinel|clusters", b"sentinel|info-cache"),
+        *(b"sentinel|get-master-addr-by-name", b"sentinel|master", b"sentinel|masters"),
+        *(b"sentinel|get-primary-addr-by-name", b"sentinel|primary", b"sentinel|primaries"),
+        *(b"sentinel|myid", b"sentinel|replicas", b"sentinel|sentinels", b"sentinel|slaves"),
+        b"sentinel|sync-sets",
+    )
+)
+# Steps of slot moves that Redis does not flag as administrative. MIGRATE also makes the node
+# connect to any address, and wait for it.
+SLOT_MOVE_COMMANDS: Final = (b"migrate", b"restore-asking", b"trimslots")
+# A user that may run one of these can cause a failover in any case. Every sentinel's user has one.
+FAILOVER_COMMANDS: Final = (
+    *(b"slaveof", b"replicaof", b"cluster|failover"),
+    *(b"sentinel|is-master-down-by-addr", b"sentinel|is-primary-down-by-addr"),
+)
+
+
+def is_reserved(command: Command) -> bool:
+    """Return whether a command needs the cluster secret, with `protected-control`."""
+    if command.name in SLOT_MOVE_COMMANDS:
+        return True
+    if command.subcommands is not None or "admin" not in command.spec.categories:
+        return False
+    return UNRESERVED.isdisjoint((command.name, command.name.partition(b"|")[0]))

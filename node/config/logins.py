@@ -1,0 +1,27 @@
+"""The credentials with which a server logs in to the other servers of its deployment."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from sentrio.node.client.login import Credentials
+
+if TYPE_CHECKING:
+    from sentrio.node.config import Config
+
+CONTROL_DIRECTIVES: Final = ("protected-control", "cluster-secret", "cluster-previous-secret")
+
+
+def find_control_secret(config: Config) -> str:
+    """Return the password for all control traffic: empty without `protected-control`."""
+    return config.text("cluster-secret") if config.boolean("protected-control") else ""
+
+
+def find_login(
+    config: Config, user: str = "masteruser", password: str = "masterauth"
+) -> Credentials:
+    """Return the control secret if there is one, and otherwise the values of two directives."""
+    secret = find_control_secret(config)
+    return (
+        Credentials("", secret) if secret else Credentials(config.text(user), config.text(password))
+    )

@@ -1,0 +1,45 @@
+"""Refuses the commands that `protected-control` reserves (:mod:`sentrio.node.acl.control`).
+
+The check is made in front of each handler. So it also covers scripts, transactions and modules, and
+the default user's other requests still need no check at all.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+from sentrio.node.acl.control import is_reserved
+from sentrio.node.engine.arguments import REDACTED
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.protocol import refusals
+from sentrio.node.protocol.resp import Reply, ReplyError
+
+if TYPE_CHECKING:
+    from sentrio.node.engine.session import Session
+
+
+class ControlProtection(Component):
+    """Wraps the handlers of the reserved commands."""
+
+    def installed(self) -> None:
+        for command in self.engine.table.walk():
+            if is_reserved(command):
+                command.handler = partial(self._execute, command.name, command.handler)
+
+    def _execute(
+        self,
+        name: bytes,
+        handler: Callable[[Session, list[bytes]], Reply],
+        ctx: Session,
+        argv: list[bytes],
+    ) -> Reply:
+        if self.engine.users.is_application(ctx):
+            if name == b"migrate":
+                argv[6:] = [REDACTED] * len(argv[6:])  # its handler would hide the password
+            raise ReplyError(refusals.NEEDS_CLUSTER_SECRET % (b"The command '%b'" % name))
+        return handler(ctx, argv)
+
+    def idle_time(self) -> float:
+        return MAX_IDLE_SECONDS
