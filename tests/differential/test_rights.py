@@ -124,7 +124,7 @@ def logged_in(server: ServerProcess, user: str = "u", password: str = "pw") -> I
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     directives = ("--cluster-databases", "16", "--enable-module-command", "yes")
-    with make_cluster([OURS, OURS], directives=directives) as formed:
+    with make_cluster([OURS, OURS], directives=(*directives, "--cluster-secret", "bus")) as formed:
         formed.form(2)
         for node in formed.nodes:
             node.call("CONFIG", "SET", "masterauth", PASSWORD, "requirepass", PASSWORD)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import socket
 import subprocess
@@ -35,13 +34,14 @@ PROTECTED = ("--cluster-secret", "control", "--protected-control", "yes")
 
 
 class Deployment:
-    """Two shards of `sentrio up --password`. The first two nodes are the masters."""
+    """Two shards of `sentrio up --password`. After a start, any node may be a master."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self.port = free_port_range(4)
+        self.base = free_port_range(4)
         self.router = free_port()
-        self.sentinel = self.port + 20000
+        self.sentinel = self.base + 20000
+        self.first = self.second = self.replica = 0  # the masters' ports, and the first's replica
 
     def run(self, *words: str) -> subprocess.CompletedProcess[str]:
         command = [*SENTRIO, *words, "--dir", str(self.folder)]
@@ -49,13 +49,16 @@ class Deployment:
             command, capture_output=True, text=True, check=False, timeout=scale_timeout(LIMIT)
         )
 
-    def start(self, *words: str) -> Any:
+    def start(self, *words: str) -> None:
         done = self.run(
-            *("up", "--wait", "--json", "--shards", "2", "--console", "no", "--password", PASSWORD),
-            *("--port", str(self.port), "--router", str(self.router), *words),
+            *("up", "--wait", "--shards", "2", "--console", "no", "--password", PASSWORD),
+            *("--port", str(self.base), "--router", str(self.router), *words),
         )
         assert done.returncode == 0, done.stdout + done.stderr
-        return json.loads(done.stdout)
+        with log_in(self.base, PASSWORD) as client:
+            slots: Any = client("CLUSTER", "SLOTS")
+        low, high = sorted(slots, key=lambda row: row[0])
+        self.first, self.second, self.replica = low[2][1], high[2][1], low[3][1]
 
     @property
     def secret(self) -> str:
@@ -101,7 +104,10 @@ def test_an_application_keeps_its_data_and_commands(deployment: Deployment) -> N
             assert client("BLPOP", "other", "queue", 1) == [b"queue", b"job"]
             assert client("PUBLISH", "news", "hello") == 0
             assert client("CONFIG", "SET", "notify-keyspace-events", "") == OK
-            for request in ("FT._LIST", "CLIENT LIST", "SLOWLOG GET", "INFO", "ACL LIST", "ROLE"):
+            assert client("FT.CREATE", "index", "SCHEMA", "name", "TAG") == OK
+            assert client("FT.SEARCH", "index", "@name:{x}") == [0]
+            assert client("FT.DROPINDEX", "index") == OK
+            for request in ("BGSAVE SCHEDULE", "CLIENT LIST", "SLOWLOG GET", "INFO", "ACL LIST", "ROLE"):
                 assert not isinstance(client(*request.split()), Error), request
 
 
@@ -117,12 +123,12 @@ def test_an_application_keeps_its_data_and_commands(deployment: Deployment) -> N
     ],
 )
 def test_a_node_reserves(deployment: Deployment, words: str) -> None:
-    with log_in(deployment.port, PASSWORD) as client:
+    with log_in(deployment.first, PASSWORD) as client:
         assert b"is reserved for operators" in repr(client(*words.split())).encode()
 
 
 def test_a_user_that_an_application_creates_is_no_operator(deployment: Deployment) -> None:
-    with log_in(deployment.port, PASSWORD) as client:
+    with log_in(deployment.first, PASSWORD) as client:
         assert client("ACL", "SETUSER", "root", "on", ">pass", "~*", "&*", "+@all") == OK
         assert client("AUTH", "root", "pass") == OK
         assert is_denied(client("CLUSTER", "BUMPEPOCH"))
@@ -136,14 +142,14 @@ def test_a_user_that_an_application_creates_is_no_operator(deployment: Deploymen
 def test_an_application_announces_no_sentinel(deployment: Deployment) -> None:
     """A sentinel that got the hello would log in at the listener."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        with log_in(deployment.port, PASSWORD) as subscriber:
+        with log_in(deployment.first, PASSWORD) as subscriber:
             subscriber("SUBSCRIBE", HELLO)
             message: Any = subscriber.read()
         own = [b"127.0.0.1", b"%d" % listener.getsockname()[1], b"f" * 40]
         hello = b",".join([*own, *message[2].split(b",")[3:]])
         with log_in(deployment.sentinel, PASSWORD) as client:
             assert is_denied(client("PUBLISH", HELLO, hello))
-        for port in (deployment.port, deployment.port + 2, deployment.router):
+        for port in (deployment.first, deployment.replica, deployment.router):
             with log_in(port, PASSWORD) as client:
                 assert is_denied(client("PUBLISH", HELLO, hello))
                 assert is_denied(client("EVAL", PUBLISH_SCRIPT, 0, HELLO, hello))
@@ -154,7 +160,7 @@ def test_an_application_announces_no_sentinel(deployment: Deployment) -> None:
                 client(*request)
             assert is_denied(client("EXEC"))
         # Hellos are delivered in order, so the sentinels have had all that precede their next ones.
-        for port in (deployment.port, deployment.port + 1):
+        for port in (deployment.first, deployment.second):
             with log_in(port, PASSWORD) as subscriber:
                 subscriber("SUBSCRIBE", HELLO)
                 subscriber.read()
@@ -194,7 +200,7 @@ def test_sentinels_tell_applications_the_masters_and_nothing_more(deployment: De
 
 def test_the_secret_is_shown_to_no_application(deployment: Deployment) -> None:
     secret = deployment.secret
-    with log_in(deployment.port, secret) as operator, log_in(deployment.port, PASSWORD) as monitor:
+    with log_in(deployment.first, secret) as operator, log_in(deployment.first, PASSWORD) as monitor:
         assert monitor("MONITOR") == OK
         assert operator("CONFIG", "SET", "slowlog-log-slower-than", 0) == OK
         assert operator("CONFIG", "SET", "cluster-secret", secret) == OK
@@ -204,7 +210,7 @@ def test_the_secret_is_shown_to_no_application(deployment: Deployment) -> None:
         operator("ECHO", "last")
         while "last" not in (line := repr(monitor.read())):
             assert secret not in line
-    for port in (deployment.port, deployment.router):
+    for port in (deployment.first, deployment.router):
         with log_in(port, PASSWORD) as client:
             for request in ("CONFIG GET *", "CONFIG GET cluster-secret", "SLOWLOG GET -1", "INFO"):
                 assert secret not in repr(client(*request.split())), request
@@ -212,7 +218,7 @@ def test_the_secret_is_shown_to_no_application(deployment: Deployment) -> None:
 
 
 def test_an_application_disconnects_no_replica_or_sentinel(deployment: Deployment) -> None:
-    for port in (deployment.port, deployment.port + 2):
+    for port in (deployment.first, deployment.replica):
         with log_in(port, PASSWORD) as client, log_in(port, PASSWORD) as other:
             for kind in ("replica", "master", "pubsub"):
                 assert client("CLIENT", "KILL", "TYPE", kind) == 0
@@ -222,7 +228,7 @@ def test_an_application_disconnects_no_replica_or_sentinel(deployment: Deploymen
 
 
 def test_an_application_sends_no_invalidations_to_a_sentinel(deployment: Deployment) -> None:
-    with log_in(deployment.port, PASSWORD) as client:
+    with log_in(deployment.first, PASSWORD) as client:
         found = re.search(r"id=(\d+) [^\\]*-pubsub ", repr(client("CLIENT", "LIST")))
         assert found is not None
         assert isinstance(client("CLIENT", "TRACKING", "ON", "REDIRECT", found[1]), Error)
@@ -235,24 +241,34 @@ def test_redis_cli_checks_with_the_password_and_reshards_with_the_secret(
         command = [require_program("redis-cli"), "-a", password, *words]
         return subprocess.run(command, capture_output=True, text=True, check=False)
 
-    entry = f"127.0.0.1:{deployment.port}"
-    assert run(PASSWORD, "-c", "-p", str(deployment.port), "SET", "{06S}", "0").stdout == "OK\n"
+    entry = f"127.0.0.1:{deployment.first}"
+    assert run(PASSWORD, "-c", "-p", str(deployment.first), "SET", "{06S}", "0").stdout == "OK\n"
     assert run(PASSWORD, "--cluster", "check", entry).returncode == 0
     source, target = (
-        run(PASSWORD, "-p", str(deployment.port + n), "CLUSTER", "MYID").stdout.strip()
-        for n in (0, 1)
+        run(PASSWORD, "-p", str(port), "CLUSTER", "MYID").stdout.strip()
+        for port in (deployment.first, deployment.second)
     )
     reshard = ["--cluster", "reshard", entry, "--cluster-from", source, "--cluster-to", target]
     reshard += ("--cluster-slots", "1", "--cluster-yes")
     assert "reserved for operators" in run(PASSWORD, *reshard).stdout
     assert run(deployment.secret, *reshard).returncode == 0
-    assert run(PASSWORD, "-p", str(deployment.port + 1), "GET", "{06S}").stdout == "0\n"
+    assert run(PASSWORD, "-p", str(deployment.second), "GET", "{06S}").stdout == "0\n"
+
+
+def test_the_tools_find_the_secret_in_the_folder(deployment: Deployment, tmp_path: Path) -> None:
+    target = f"127.0.0.1:{deployment.second}"
+    for words in (
+        ("reshard", "--slots", "1-100", "--to", target, "--yes"),
+        ("backup", str(tmp_path / "backup")),
+    ):
+        done = deployment.run("cluster", *words)
+        assert done.returncode == 0, done.stdout + done.stderr
 
 
 def test_the_tools_report_with_the_password(deployment: Deployment) -> None:
     for words in (("status", "--wait", "60"), ("cluster", "check")):
         done = subprocess.run(
-            [*SENTRIO, *words, "-a", PASSWORD, f"127.0.0.1:{deployment.port}"],
+            [*SENTRIO, *words, "-a", PASSWORD, f"127.0.0.1:{deployment.first}"],
             capture_output=True,
             text=True,
             check=False,
@@ -263,10 +279,10 @@ def test_the_tools_report_with_the_password(deployment: Deployment) -> None:
 def test_a_new_password_does_not_stop_a_failover(deployment: Deployment) -> None:
     with log_in(deployment.router, PASSWORD) as client:
         assert client("CONFIG", "SET", "requirepass", "changed") == OK
-    for port in range(deployment.port, deployment.port + 4):
+    for port in range(deployment.base, deployment.base + 4):
         with log_in(port, deployment.secret) as operator:
             operator("CLIENT", "KILL", "TYPE", "normal")  # everyone has to log in again
-    with log_in(deployment.port, deployment.secret) as operator:
+    with log_in(deployment.first, deployment.secret) as operator:
         operator.send("SHUTDOWN", "NOSAVE", "NOW")
     with log_in(deployment.router, "changed") as client:
         assert client("MSET", "a", 1, "b", 1) == OK

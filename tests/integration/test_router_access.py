@@ -20,7 +20,7 @@ PASSWORD = "secret"
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     """Two masters, the first of which has a replica. All need a password."""
-    with make_cluster([OURS] * 3) as formed:
+    with make_cluster([OURS] * 3, directives=("--cluster-secret", "bus")) as formed:
         formed.form(2, {2: 0})
         for node in formed.nodes:
             with Client(node) as client:

@@ -676,8 +676,8 @@ def test_a_user_without_rights_cannot_fill_the_log(server: LocalServer, admin: L
     assert 1000 < len(repr(admin("ACL", "LOG"))) < 10_000
 
 
-@pytest.mark.parametrize(("rules", "is_trusted"), [("+@all", False), ("&__sentinel__:hello", True)])
-def test_only_a_user_with_the_hello_channel_is_served_as_a_sentinel(
+@pytest.mark.parametrize(("rules", "is_trusted"), [("&* +@all -@admin", False), ("-@all +slaveof", True)])
+def test_only_a_user_that_may_fail_over_is_served_as_a_sentinel(
     server: LocalServer, rules: str, is_trusted: bool
 ) -> None:
     client = User(server, "u", rules)

@@ -89,7 +89,7 @@ def test_services(names: tuple[str, ...]) -> None:
         volumes = service.get("volumes", [])
         if name != "router":  # it has no data
             assert volumes.pop(0) == f"{name}:/data"
-        assert set(volumes) <= {"certificates:/tls:ro"}
+        assert set(volumes) <= {"certificates:/tls:ro", "secrets:/secrets"}
 
 
 @files

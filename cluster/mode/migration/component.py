@@ -184,6 +184,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
         """Register the target's session as a replica, and set up the export."""
         session.client_class = CLASS_REPLICA
         session.authenticated = True
+        session.user = self.engine.users.operator  # this node has dialed the target, and logged in
         self.engine.client_stats.recount(session)
         session.set_gate(GATE_NO_KEYSPACE, True)
         session.set_gate(GATE_REPLY, True)

@@ -122,9 +122,24 @@ def test_the_files_of_a_host(tmp_path: Path) -> None:
     config.read_text(files["node-7001.conf"].replace(b"/var/lib/sentrio/node-7001", b"/"), "file")
     assert config.boolean("sync-replication")
     assert not config.boolean("cluster-require-full-coverage")
-    assert config.text("requirepass") == config.text("masterauth") == password
-    assert config.text("cluster-secret") not in ("", password)
+    assert config.text("requirepass") == password
+    secret = config.text("cluster-secret")
+    assert secret not in ("", password)
+    for name in ("node-7001.conf", "sentinel.conf", "router.conf"):
+        assert f"cluster-secret {secret}\nprotected-control yes\n".encode() in files[name]
+    assert f"SENTRIO_AUTH={secret}\n" in (folder / "admin.env").read_text()
     assert os.access(folder / HOSTS[1] / "install", os.X_OK)
+
+
+def test_a_new_host_of_an_older_deployment_logs_in_like_the_others(tmp_path: Path) -> None:
+    assert run(tmp_path, *HOSTS).exit_code == 0
+    path = tmp_path / "deployment.json"
+    plan = json.loads(path.read_text())
+    del plan["protected_control"]
+    path.write_text(json.dumps(plan))
+    assert run(tmp_path, "--add", "10.0.0.4").exit_code == 0
+    lines = (tmp_path / "10.0.0.4" / "node-7000.conf").read_text().splitlines()
+    assert {"protected-control no", f"masterauth {plan['password']}"} <= set(lines)
 
 
 def test_nothing_is_overwritten_unasked(tmp_path: Path) -> None:
