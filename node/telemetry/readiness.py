@@ -1,15 +1,25 @@
-"""Readiness: whether clients should be sent to a server, derived from its INFO fields."""
+"""The health of one server, from its INFO fields. `/readyz` and the operator's tools share it."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 SENTINEL_MODE: Final = "sentinel"
+LOADING: Final = "loading"
+FULL_RESYNC: Final = "full resync"
+LINK_DOWN: Final = "link down"
 
 
-def unready_reason(info: Mapping[str, object]) -> str:
-    """Return why clients should not be sent to this server now, or an empty string if they should.
+class ServerFault(NamedTuple):
+    """A state in a word or two, and why clients should stay away: empty if reads still work."""
+
+    state: str
+    unready_reason: str = ""
+
+
+def find_fault(info: Mapping[str, object]) -> ServerFault | None:
+    """Return what is wrong with a server, or None.
 
     ``info`` has fields of INFO, and in cluster mode those of CLUSTER INFO. A server is ready when
     it has loaded its dataset; a replica also needs a completed synchronization and a connected
@@ -17,29 +27,34 @@ def unready_reason(info: Mapping[str, object]) -> str:
     monitors at least one master. A master with synchronous replication must be able to confirm its
     replies.
 
-    >>> unready_reason({"role": "master", "loading": 1})
-    'loading the data from disk'
+    >>> find_fault({"role": "master", "loading": 1})
+    ServerFault(state='loading', unready_reason='loading the data from disk')
     """
+    sync_state = str(info.get("sync_state"))
     if _is_set(info.get("loading")):
-        return "loading the data from disk"
+        return ServerFault(LOADING, "loading the data from disk")
     if _is_set(info.get("async_loading")):
-        return "loading the master's dataset"
+        return ServerFault(FULL_RESYNC, "loading the master's dataset")
     if _is_set(info.get("master_withholds_data")):
-        return "a replica may have newer data than this restarted master"
-    if info.get("sync_state") in ("starting", "deposed", "stalled"):
-        return f"sync_state is {info['sync_state']}"
+        return ServerFault("behind", "a replica may have newer data than this restarted master")
     if info.get("role") == "slave":
         if _is_set(info.get("master_sync_in_progress")):
-            return "full resync with the master in progress"
+            return ServerFault(FULL_RESYNC, "full resync with the master in progress")
         if info.get("master_link_status") != "up":
             host, port = info.get("master_host", "?"), info.get("master_port", "?")
-            return f"the master {host}:{port} is not connected"
+            return ServerFault(LINK_DOWN, f"the master {host}:{port} is not connected")
+    if sync_state in ("starting", "deposed", "stalled"):
+        return ServerFault(sync_state, f"sync_state is {sync_state}")
     state = info.get("cluster_state", "ok")
     if state != "ok":
-        return f"cluster_state is {state}"
+        return ServerFault("cluster down", f"cluster_state is {state}")
     if info.get("redis_mode") == SENTINEL_MODE and not _is_set(info.get("sentinel_masters")):
-        return "no master is monitored"
-    return ""
+        return ServerFault("no masters", "no master is monitored")
+    if sync_state == "read-only":
+        return ServerFault(sync_state)
+    if "err" in (info.get("rdb_last_bgsave_status"), info.get("aof_last_write_status")):
+        return ServerFault("saving fails")
+    return None
 
 
 def _is_set(value: object) -> bool:

@@ -17,7 +17,7 @@ from sentrio.node.engine.component import Component
 from sentrio.node.server.server import CannotListen
 from sentrio.node.services.diagnostics.latency import Latency
 from sentrio.node.services.diagnostics.slowlog import SlowLog
-from sentrio.node.telemetry.readiness import unready_reason
+from sentrio.node.telemetry.readiness import find_fault
 from sentrio.node.telemetry.samples import Sample, read_databases, read_fields, read_identity
 
 if TYPE_CHECKING:
@@ -127,7 +127,8 @@ class Telemetry(Component):
         info: dict[str, object] = {}
         for collect in self._collectors("server", "persistence", "replication", "sentinel"):
             info.update(collect())
-        return unready_reason(info)
+        fault = find_fault(info)
+        return "" if fault is None else fault.unready_reason
 
     def _collectors(self, *wanted: str) -> Iterable[Callable[[], Fields]]:
         """Yield functions that collect fields: of the named sections, or of everything."""

@@ -107,7 +107,14 @@ def test_an_application_keeps_its_data_and_commands(deployment: Deployment) -> N
             assert client("FT.CREATE", "index", "SCHEMA", "name", "TAG") == OK
             assert client("FT.SEARCH", "index", "@name:{x}") == [0]
             assert client("FT.DROPINDEX", "index") == OK
-            for request in ("BGSAVE SCHEDULE", "CLIENT LIST", "SLOWLOG GET", "INFO", "ACL LIST", "ROLE"):
+            for request in (
+                "BGSAVE SCHEDULE",
+                "CLIENT LIST",
+                "SLOWLOG GET",
+                "INFO",
+                "ACL LIST",
+                "ROLE",
+            ):
                 assert not isinstance(client(*request.split()), Error), request
 
 
@@ -200,7 +207,10 @@ def test_sentinels_tell_applications_the_masters_and_nothing_more(deployment: De
 
 def test_the_secret_is_shown_to_no_application(deployment: Deployment) -> None:
     secret = deployment.secret
-    with log_in(deployment.first, secret) as operator, log_in(deployment.first, PASSWORD) as monitor:
+    with (
+        log_in(deployment.first, secret) as operator,
+        log_in(deployment.first, PASSWORD) as monitor,
+    ):
         assert monitor("MONITOR") == OK
         assert operator("CONFIG", "SET", "slowlog-log-slower-than", 0) == OK
         assert operator("CONFIG", "SET", "cluster-secret", secret) == OK

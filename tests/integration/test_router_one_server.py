@@ -547,7 +547,7 @@ def test_settings_reach_nodes_that_were_down_or_join(pair: Cluster) -> None:
     assert finding["severity"] == "error"
     assert f"CLUSTER ROUTERS FORGET {router.endpoint}" in finding["text"]
     survey = read_json(master.endpoint)
-    assert survey["state"] != "all ok"
+    assert survey["state"] == "Degraded"
     assert [each["state"] for each in survey["nodes"] if each["role"] == "router"] == ["down"]
 
     # Scripts and MONITOR outlast a failover.

@@ -16,9 +16,8 @@ from typing import Any
 import pytest
 import trio
 
-from sentrio.cluster.operator.observer.observer import DeploymentObserver
+from sentrio.cluster.operator.observer.observer import DeploymentObserver, observe_once
 from sentrio.cluster.operator.observer.survey import Cause, FailoverEvent, LogEvent, Survey
-from sentrio.cluster.operator.top.command import observe_once
 from sentrio.node.client.address import Address
 from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import SystemNetwork
@@ -216,7 +215,7 @@ def test_terminal_is_left_clean(cluster: Sequence[ClusterNode], end: bytes | int
     )
     output = b""
     try:
-        while b"all ok" not in output:
+        while b"Healthy" not in output:
             output += os.read(terminal, 65536)
         if isinstance(end, bytes):
             os.write(terminal, end)

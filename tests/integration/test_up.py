@@ -568,7 +568,7 @@ def test_on_a_terminal_it_is_a_table(command: str, tmp_path: Path) -> None:
     port = free_port_range(NODES)
     words = [*up_words(command, port, tmp_path / "cluster"), "--", "--maxmemory", "100mb"]
     with in_terminal(*words) as (process, terminal):
-        shown = read_until(terminal, b"all ok")
+        shown = read_until(terminal, b"Healthy")
         assert b"ops/s" in shown
         assert b"\x1b[" in shown
         with RedisCluster("127.0.0.1", port) as db:

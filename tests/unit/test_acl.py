@@ -676,7 +676,9 @@ def test_a_user_without_rights_cannot_fill_the_log(server: LocalServer, admin: L
     assert 1000 < len(repr(admin("ACL", "LOG"))) < 10_000
 
 
-@pytest.mark.parametrize(("rules", "is_trusted"), [("&* +@all -@admin", False), ("-@all +slaveof", True)])
+@pytest.mark.parametrize(
+    ("rules", "is_trusted"), [("&* +@all -@admin", False), ("-@all +slaveof", True)]
+)
 def test_only_a_user_that_may_fail_over_is_served_as_a_sentinel(
     server: LocalServer, rules: str, is_trusted: bool
 ) -> None:

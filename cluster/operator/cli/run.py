@@ -73,12 +73,16 @@ class CommandRunner:
 
     async def observe(self) -> DeploymentObserver:
         """Log in, and return an observer that has reached a server. Raises Refused, Unreachable."""
-        pool = self.pool
-        with closing(pool):
+        with closing(self.pool):
             await self.log_in()
-        observer = DeploymentObserver(self.network, [pool.entry], pool.credentials, pool.timeout)
+        observer = self.create_observer()
         await observer.enter()
         return observer
+
+    def create_observer(self) -> DeploymentObserver:
+        """Return an observer for the entry and the credentials that :meth:`log_in` has chosen."""
+        pool = self.pool
+        return DeploymentObserver(self.network, [pool.entry], pool.credentials, pool.timeout)
 
     async def ask_password(
         self, question: str, user: str, network: Connector, address: Address, variable: str

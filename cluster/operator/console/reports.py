@@ -20,7 +20,7 @@ from sentrio.cluster.operator.console.jobs import describe_failure
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.prompt.command_docs import CommandHelp, read_command_docs
-from sentrio.cluster.operator.tool.inspection import CheckRequest, check
+from sentrio.cluster.operator.tool.inspection import CheckRequest, examine
 from sentrio.cluster.operator.tool.loads import measure_loads
 from sentrio.node.client.address import Address
 from sentrio.node.client.info import parse_info
@@ -124,7 +124,7 @@ class Reports:
 async def _check(ignored: Collection[str], pool: NodePool) -> list[dict[str, Any]]:
     """Return the findings of `sentrio cluster check`, as in its JSON document."""
     request = CheckRequest(strays=False, strict=False, ignored=ignored, sentinel=None)
-    document, _ = await check(pool, request, EventDisplay(lambda _: None))
+    document, _ = await examine(pool, request, EventDisplay(lambda _: None))
     return list(document["findings"])
 
 

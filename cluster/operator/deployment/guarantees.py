@@ -53,6 +53,11 @@ class SyncReport:
         """Whether the node has `sync-replication yes`."""
         return bool(self.state)
 
+    @property
+    def has_majority(self) -> bool:
+        """Whether most of the sentinels that store the in-sync set answer the node."""
+        return 2 * self.voters_ok > self.voters
+
     def describe(self) -> str:
         """Return the guarantee of a master in words."""
         if self.guarantee == REPLICAS:
@@ -189,7 +194,7 @@ def _explain_voters(name: str, report: SyncReport) -> str:
         f"{name} answer it."
     )
     remedy = "Start the others, or correct sync-sentinels: only Sentrio's sentinels count."
-    if 2 * report.voters_ok > report.voters:
+    if report.has_majority:
         return f"{text} That is still a majority. {remedy}"
     return (
         f"{text} That is no majority, so no failed node can be replaced. {remedy} If they have "

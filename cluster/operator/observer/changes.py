@@ -7,13 +7,13 @@ from typing import Final
 
 from sentrio.cluster.operator.observer.survey import (
     CONNECTING,
-    LINK_DOWN,
     OK,
     NodeStatus,
     ServerRole,
     Severity,
     Survey,
 )
+from sentrio.node.telemetry.readiness import LINK_DOWN
 
 RECENT: Final = dt.timedelta(seconds=5)
 """How long the consequences of a failover are not reported again as events of their own."""

@@ -44,7 +44,8 @@ MILESTONES: Final = {
 class MasterStatus:
     """A master that a sentinel monitors. ``cluster`` is empty if it is not part of one.
 
-    The sentinel suspects it after ``timeout`` seconds of silence.
+    The sentinel suspects it after ``timeout`` seconds of silence. ``sentinels`` is how many it
+    knows, itself included, and ``quorum`` how many must agree.
     """
 
     name: str
@@ -52,6 +53,8 @@ class MasterStatus:
     flags: frozenset[str]
     cluster: str = ""
     timeout: float = 0.0
+    sentinels: int = 1
+    quorum: int = 1
 
     @property
     def is_down(self) -> bool:
@@ -75,6 +78,8 @@ def read_masters(reply: Reply) -> list[MasterStatus]:
             flags=frozenset(fields["flags"].split(",")),
             cluster=fields.get("cluster", ""),
             timeout=int(fields.get("down-after-milliseconds", 0)) / 1000,
+            sentinels=int(fields.get("num-other-sentinels", 0)) + 1,
+            quorum=int(fields.get("quorum", 1)),
         )
         for fields in map(parse_pairs, reply)
     ]
@@ -83,6 +88,15 @@ def read_masters(reply: Reply) -> list[MasterStatus]:
 def read_peers(reply: Sequence[Reply]) -> list[Address]:
     """Parse the reply to SENTINEL SENTINELS."""
     return [_address(fields) for fields in map(parse_pairs, reply)]
+
+
+def count_candidates(reply: Sequence[Reply]) -> int:
+    """Return how many replicas in a reply to SENTINEL REPLICAS the sentinel could promote."""
+    return sum(
+        {*DOWN_FLAGS, "disconnected"}.isdisjoint(fields["flags"].split(","))
+        and fields["slave-priority"] != "0"
+        for fields in map(parse_pairs, reply)
+    )
 
 
 def read_event(message: Reply) -> LogEvent | None:

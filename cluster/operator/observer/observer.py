@@ -24,6 +24,7 @@ from sentrio.cluster.operator.observer.failovers import (
 )
 from sentrio.cluster.operator.observer.monitoring import read_masters
 from sentrio.cluster.operator.observer.nodes import PROBE_INTERVAL_SECONDS, NodeTracker
+from sentrio.cluster.operator.observer.obstacles import list_obstacles
 from sentrio.cluster.operator.observer.owner import ProcessOwner
 from sentrio.cluster.operator.observer.probes import get_integer, read_master
 from sentrio.cluster.operator.observer.reading import (
@@ -47,7 +48,7 @@ from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.login import Credentials
-from sentrio.node.client.topology import NodeLine
+from sentrio.node.client.topology import NodeLine, parse_view
 from sentrio.node.system.network import Connector
 
 DEBOUNCE_SECONDS: Final = 0.05
@@ -58,6 +59,8 @@ ALERT_SECONDS: Final = 20.0
 """How long after a change the nodes are polled at the normal interval, although nobody watches."""
 SETTLING_TIME: Final = dt.timedelta(seconds=1)
 REENTRY_INTERVAL_SECONDS: Final = 5.0
+SENTINEL_DISCOVERY_TIMEOUT_SECONDS: Final = 3.0
+"""Seconds until all sentinels must have announced themselves. They do it every two seconds."""
 MAX_FAILOVERS: Final = 50
 MAX_EVENTS: Final = 200
 
@@ -83,6 +86,7 @@ class DeploymentObserver:
         self.survey = Survey(())
         self.sentinels = len(sentinels)
         self.has_loaded_history = False
+        self._has_no_sentinel = False  # none had subscribed at the entry
         self._entries = list(entries)
         self._owner = owner
         self._known_sentinels = sentinels
@@ -165,6 +169,7 @@ class DeploymentObserver:
                 # The user's ACL may forbid PUBSUB.
                 with contextlib.suppress(ErrorReply):
                     self.sentinels = await self._count_sentinels(entry)
+                    self._has_no_sentinel = not self.sentinels
                 return
             masters = read_masters(await self._pool.call(entry, "SENTINEL", "MASTERS"))
         except ErrorReply as error:
@@ -178,15 +183,27 @@ class DeploymentObserver:
         self._entries = [master.address for master in masters]
 
     async def _count_sentinels(self, node: Address) -> int:
-        """Return how many sentinels subscribe at a node. In a cluster, they may omit replicas."""
+        """Return how many sentinels subscribe at a node, or else at a master that they should know.
+
+        In a cluster, they may omit replicas and masters without slots.
+        """
         request = ("PUBSUB", "NUMSUB", HELLO_CHANNEL)
         count = int((await self._pool.call(node, *request))[1])
-        if not count:
-            master = read_master(parse_info(await self._pool.call(node, "INFO", "replication")))
-            if master is not None:
-                with contextlib.suppress(Unreachable):
-                    count = int((await self._pool.call(master, *request))[1])
+        for master in [] if count else await self._find_masters(node):
+            with contextlib.suppress(Unreachable):
+                return int((await self._pool.call(master, *request))[1])
         return count
+
+    async def _find_masters(self, node: Address) -> list[Address]:
+        """Return the working masters with slots of a node's cluster, or else the node's master."""
+        info, nodes = await self._pool.pipeline(
+            node, [("INFO", "replication"), ("CLUSTER", "NODES")]
+        )
+        if isinstance(nodes, ErrorReply):
+            master = read_master(parse_info(info))
+            return [] if master is None else [master]
+        lines = parse_view(nodes).lines.values()
+        return [line.address for line in lines if line.slots and line.host and not line.is_failing]
 
     async def run(
         self,
@@ -345,7 +362,7 @@ class DeploymentObserver:
         promoted = {each.new for each in self._failovers if _now() - each.at < SETTLING_TIME}
         settled = [node for node in nodes if str(node.address) not in promoted]
         is_any_up = any(each.is_up and not self._describe_end(each.address) for each in routers)
-        return Survey(
+        survey = Survey(
             routers=tuple(
                 read_router(each, is_any_up, self._describe_end(each.address)) for each in routers
             ),
@@ -355,6 +372,15 @@ class DeploymentObserver:
             is_cluster=bool(lines),
             warnings=tuple(list_warnings(settled, self._nodes.probes)),
         )
+        probes = self._sentinels.probes
+        is_complete = len(probes) >= max(self.sentinels, 1) or self._has_no_sentinel
+        obstacles = list_obstacles(
+            replace(survey, nodes=tuple(settled)),
+            self._nodes.probes,
+            probes.values() if is_complete else None,
+            self._nodes.resolve,
+        )
+        return replace(survey, obstacles=tuple(obstacles))
 
     def _read(self, address: Address, line: NodeLine | None, now: float) -> NodeStatus:
         probe = self._nodes.probes[address]
@@ -366,10 +392,32 @@ class DeploymentObserver:
             source = self._nodes.probes.get(master)
             if source is not None and source.measure_silence(now) is None:
                 offset = get_integer(source.info, "master_repl_offset")
+        elif master is None and line is not None and not probe.has_answered:
+            master = self._nodes.names().get(line.master)
         return read_node(address, probe, line, master, offset, now, self._describe_end(address))
 
     def _describe_end(self, address: Address) -> str:
         return "" if self._owner is None else self._owner.describe_end(address)
+
+
+async def observe_once(observer: DeploymentObserver) -> Survey:
+    """Return the first survey that has all nodes, and all sentinels if they answer in time.
+
+    The live view marks a server after a second of silence, and corrects that later. This survey is
+    final, so each server gets the whole timeout.
+    """
+    with trio.CancelScope() as scope:
+
+        def examine(survey: Survey) -> None:
+            is_complete = len(survey.sentinels) >= observer.sentinels and not observer.is_undecided
+            if is_complete and (observer.has_loaded_history or not survey.sentinels):
+                scope.cancel()
+            elif scope.deadline == math.inf:
+                limit = SENTINEL_DISCOVERY_TIMEOUT_SECONDS + observer.timeout
+                scope.deadline = trio.current_time() + limit
+
+        await observer.run(examine)
+    return observer.survey
 
 
 def _now() -> dt.datetime:

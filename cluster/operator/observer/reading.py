@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from typing import Final
 
 from sentrio.cluster.operator.deployment.guarantees import find_sync_problems, read_sync_report
 from sentrio.cluster.operator.deployment.routers import RouterReport
@@ -10,7 +11,6 @@ from sentrio.cluster.operator.observer.probes import REFUSED, NodeProbe, ServerP
 from sentrio.cluster.operator.observer.sentinels import SentinelProbe
 from sentrio.cluster.operator.observer.survey import (
     CONNECTING,
-    LINK_DOWN,
     OK,
     NodeStatus,
     ServerRole,
@@ -19,8 +19,10 @@ from sentrio.cluster.operator.observer.survey import (
 from sentrio.node.client.address import Address
 from sentrio.node.client.info import count_keys
 from sentrio.node.client.topology import NodeLine
+from sentrio.node.telemetry.readiness import FULL_RESYNC, LINK_DOWN, LOADING, find_fault
 
 State = tuple[str, str, Severity]
+TRANSIENT: Final = (LOADING, FULL_RESYNC, "starting")
 
 
 def read_node(
@@ -97,24 +99,15 @@ def describe(probe: NodeProbe, silence: float | None, end: str = "") -> State:
         return describe_silence(probe, silence, end)
     if not probe.has_answered:
         return CONNECTING, "", Severity.TRANSIENT
-    if info.get("loading") == "1":
-        percent = info.get("loading_loaded_perc", "0").partition(".")[0]
-        return "loading", f"{percent}%", Severity.TRANSIENT
-    if probe.role == "slave" and info.get("master_link_status") != "up":
-        if info.get("master_sync_in_progress") == "1":
-            return "full resync", "", Severity.TRANSIENT
-        seconds = get_integer(info, "master_link_down_since_seconds")
-        return LINK_DOWN, f"{max(0, seconds)} s", Severity.BAD
-    sync_state = info.get("sync_state", "")
-    if sync_state in ("deposed", "stalled", "read-only"):
-        return sync_state, "", Severity.BAD
-    if sync_state == "starting":
-        return sync_state, "", Severity.TRANSIENT
-    if probe.cluster.get("cluster_state", OK) != OK:
-        return "cluster down", "", Severity.BAD
-    if "err" in (info.get("rdb_last_bgsave_status"), info.get("aof_last_write_status")):
-        return "saving fails", "", Severity.BAD
-    return OK, "", Severity.GOOD
+    fault = find_fault({**info, **probe.cluster})
+    if fault is None:
+        return OK, "", Severity.GOOD
+    detail = ""
+    if fault.state == LOADING:
+        detail = f"{info.get('loading_loaded_perc', '0').partition('.')[0]}%"
+    elif fault.state == LINK_DOWN:
+        detail = f"{max(0, get_integer(info, 'master_link_down_since_seconds'))} s"
+    return fault.state, detail, Severity.TRANSIENT if fault.state in TRANSIENT else Severity.BAD
 
 
 def describe_silence(probe: ServerProbe, silence: float, end: str = "") -> State:

@@ -18,6 +18,7 @@ from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.observer.failovers import Milestone
 from sentrio.cluster.operator.observer.monitoring import (
     MasterStatus,
+    count_candidates,
     read_event,
     read_masters,
     read_milestone,
@@ -138,8 +139,10 @@ class SentinelTracker:
                 self._subscribed.append(address)
             # All of them publish the events for the log, so one that works speaks for all.
             speaker = min(self._subscribed, key=lambda each: bool(self.probes[each].fault))
-            if address == speaker and (event := read_event(message)):
-                self._on_event(event)
+            if event := read_event(message):
+                probe.poll_now()
+                if address == speaker:
+                    self._on_event(event)
             if found := read_milestone(message):
                 milestone, master = found
                 timeouts = (each.timeout for each in probe.masters if each.address == master)
@@ -156,7 +159,11 @@ class SentinelTracker:
 
 
 class SentinelProbe(ServerProbe):
-    """Asks a sentinel for its masters, and for the other sentinels of one of them."""
+    """Asks a sentinel for its masters and their replicas, and for the other sentinels of one.
+
+    ``without_candidate`` has the names of the masters of which it could promote no replica, and
+    ``without_quorum`` those for which it reaches too few sentinels.
+    """
 
     def __init__(
         self,
@@ -169,21 +176,50 @@ class SentinelProbe(ServerProbe):
         super().__init__(connection, interval, on_change, fallback)
         self.masters: Sequence[MasterStatus] = ()
         self.peers: Sequence[Address] = ()
+        self.without_candidate: set[str] = set()
+        self.without_quorum: set[str] = set()
         self.name = name
+        self._has_details = False  # it has been asked about each of its masters
 
     def build_requests(self) -> Sequence[Request]:
-        return [("SENTINEL", "MASTERS"), ("SENTINEL", "SENTINELS", self.name)]
+        return [
+            ("SENTINEL", "MASTERS"),
+            ("SENTINEL", "SENTINELS", self.name),
+            *(("SENTINEL", "REPLICAS", master.name) for master in self.masters),
+            *(("SENTINEL", "CKQUORUM", master.name) for master in self.masters),
+        ]
 
     def accept(self, replies: Sequence[Reply]) -> bool:
-        before = self.masters, self.peers
-        masters, peers = replies
+        before = self._summarize()
+        masters, peers, *details = replies
+        names = [master.name for master in self.masters]
+        self.without_candidate = {
+            name
+            for name, reply in zip(names, details, strict=False)
+            if isinstance(reply, list) and not count_candidates(reply)
+        }
+        self.without_quorum = {
+            name
+            for name, reply in zip(names, details[len(names) :], strict=True)
+            if isinstance(reply, ErrorReply) and reply.code == "NOQUORUM"
+        }
         self.masters = read_masters(masters)
+        self._has_details = {master.name for master in self.masters} <= set(names)
+        if not self._has_details:
+            self.poll_now()
         if isinstance(peers, list):
             self.peers = read_peers(peers)
         elif self.masters:
             # The name may have been that of a master that is not monitored any more.
             self.name = self.masters[0].name
-        return before != (self.masters, self.peers)
+        return before != self._summarize()
+
+    def is_undecided(self, now: float) -> bool:
+        return super().is_undecided(now) or not (self.fault or self._has_details)
+
+    def _summarize(self) -> tuple[object, ...]:
+        faults = self.without_candidate, self.without_quorum
+        return self.masters, self.peers, self._has_details, faults
 
 
 async def fetch_past_failovers(

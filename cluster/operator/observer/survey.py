@@ -14,8 +14,6 @@ from sentrio.node.protocol.slots import SLOTS
 OK: Final = "ok"
 CONNECTING: Final = "connecting"
 """The state of a server that has not answered yet."""
-LINK_DOWN: Final = "link down"
-"""The state of a replica that is not connected to its master."""
 
 
 class ServerRole(Enum):
@@ -149,7 +147,8 @@ class Survey:
     """All nodes, sentinels and routers: each master is followed by its replicas.
 
     ``failovers`` and ``events`` have the latest first. ``warnings`` say what weakens or stops
-    synchronous replication, each with its remedy.
+    synchronous replication, and ``obstacles`` why a failover could not succeed now, each with its
+    remedy. :mod:`.health` draws the verdict.
     """
 
     nodes: tuple[NodeStatus, ...]
@@ -159,6 +158,7 @@ class Survey:
     is_cluster: bool = False
     warnings: tuple[str, ...] = ()
     routers: tuple[NodeStatus, ...] = ()
+    obstacles: tuple[str, ...] = ()
 
     @property
     def masters(self) -> list[NodeStatus]:
@@ -191,24 +191,3 @@ class Survey:
             if node.role is ServerRole.MASTER and node.is_reachable:
                 covered |= node.slots
         return SLOTS - covered.bit_count()
-
-    @property
-    def is_down(self) -> bool:
-        """Whether some keys cannot be read or written."""
-        states = [node.level is Severity.BAD for node in self.masters]
-        return bool(self.uncovered) or not states or any(states)
-
-    @property
-    def verdict(self) -> tuple[str, Severity]:
-        """A summary of the overall state in a few words, and its severity."""
-        if uncovered := self.uncovered:
-            return f"{uncovered} slots without a master", Severity.BAD
-        if not any(node.is_reachable for node in self.masters):
-            return "no master answers", Severity.BAD
-        faulty = [node for node in self.all() if node.level is not Severity.GOOD]
-        if not faulty and self.warnings:
-            count = len(self.warnings)
-            return f"{count} warning{'' if count == 1 else 's'}", Severity.TRANSIENT
-        if not faulty:
-            return "all ok", Severity.GOOD
-        return f"{len(faulty)} not ok", max(node.level for node in faulty)

@@ -222,7 +222,7 @@ def check(
     runner = start_run(options, entry)
     monitor = runner.place(sentinel) if sentinel else None
     request = inspection.CheckRequest(stray_keys, strict, ignore, monitor)
-    runner(lambda: inspection.check(runner.pool, request, runner.display))
+    runner(lambda: inspection.check(runner.pool, runner.create_observer(), request, runner.display))
 
 
 @cluster.command(

@@ -30,6 +30,9 @@ from sentrio.cluster.operator.deployment.sentinels import (
     list_shards,
 )
 from sentrio.cluster.operator.deployment.topology import Topology
+from sentrio.cluster.operator.observer.health import HEALTHY, assess
+from sentrio.cluster.operator.observer.observer import DeploymentObserver, observe_once
+from sentrio.cluster.operator.observer.survey import Severity
 from sentrio.cluster.operator.tool.fixing import settle, show_findings
 from sentrio.cluster.operator.tool.membership import describe_line, describe_members
 from sentrio.node.client.address import Address
@@ -59,8 +62,24 @@ class CheckRequest:
     sentinel: Address | None
 
 
-async def check(pool: NodePool, request: CheckRequest, display: Display) -> tuple[Any, bool]:
-    """Report all problems. Return the JSON document, and whether the cluster is healthy."""
+async def check(
+    pool: NodePool, observer: DeploymentObserver, request: CheckRequest, display: Display
+) -> tuple[Any, bool]:
+    """Report all findings and the verdict. Return the JSON document, and whether all is well."""
+    document, ok = await examine(pool, request, display)
+    await observer.enter()
+    survey = await observe_once(observer)
+    health = assess(survey)
+    for text in survey.obstacles:
+        display.bad(text)
+    say = (display.good, display.warn, display.bad)[health.level]
+    say(f"{health.word}: {health.summary}")
+    ok = ok and (health.word == HEALTHY if request.strict else health.level is not Severity.BAD)
+    return {"ok": ok, **health.as_json(), **document}, ok
+
+
+async def examine(pool: NodePool, request: CheckRequest, display: Display) -> tuple[Any, bool]:
+    """Report the findings. Return them with the nodes for `--json`, and whether none is fatal."""
     topology = await settle(pool, HANDOVER_SECONDS)
     show_nodes(topology, display)
     masters = [master for master in topology.masters() if master.me.slots]
@@ -89,7 +108,6 @@ async def check(pool: NodePool, request: CheckRequest, display: Display) -> tupl
         display.good(f"All {SLOTS} slots are covered")
     ok = not (found if request.strict else blocking(found))
     document = {
-        "ok": ok,
         "findings": [finding.as_json() for finding in found],
         "nodes": describe_members(topology.in_order()),
         "shards": [

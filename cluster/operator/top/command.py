@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import shutil
 from dataclasses import asdict
 from functools import partial
@@ -21,14 +20,15 @@ from sentrio.cluster.operator.deployment.errors import (
     run_reporting_errors,
 )
 from sentrio.cluster.operator.deployment.local.plan import FIRST_PORT
-from sentrio.cluster.operator.observer.observer import DeploymentObserver
+from sentrio.cluster.operator.observer.health import DOWN, HEALTHY, assess
+from sentrio.cluster.operator.observer.observer import DeploymentObserver, observe_once
 from sentrio.cluster.operator.observer.survey import (
     Cause,
     FailoverEvent,
     NodeStatus,
     Survey,
 )
-from sentrio.cluster.operator.top.summary import format_summary, list_problems
+from sentrio.cluster.operator.top.summary import format_summary
 from sentrio.cluster.operator.top.table import format_lines
 from sentrio.help import CliCommand
 from sentrio.node.client.address import LOOPBACK, Address
@@ -43,8 +43,6 @@ DEFAULT_ENTRY: Final = Address(LOOPBACK, FIRST_PORT)
 RETRY_INTERVAL_SECONDS: Final = 0.5
 PLAIN_WIDTH: Final = 120
 """Columns without a terminal, unless the variable COLUMNS is set."""
-SENTINEL_DISCOVERY_TIMEOUT_SECONDS: Final = 3.0
-"""Seconds until all sentinels must have announced themselves. They do it every two seconds."""
 
 
 @click.command(
@@ -97,7 +95,7 @@ def top(entry: Address | None, **options: Any) -> None:
     },
     exit_codes={
         0: "Healthy: all servers are up, and all replicas are in sync.",
-        1: "Degraded: all keys are served, but something needs attention.",
+        1: "Degraded, or No failover: all keys are served, but something needs attention.",
         2: "The command line is wrong.",
         3: "ENTRY cannot be reached, or refuses the password.",
         4: "ENTRY is a sentinel that does not monitor any master.",
@@ -122,13 +120,12 @@ def status(entry: Address | None, wait: float, **options: Any) -> None:
 
     def work() -> int:
         survey = trio.run(await_health, run, wait)
-        problems = list_problems(survey)
-        run.display.emit(describe_survey(survey) | {"healthy": not problems, "problems": problems})
+        run.display.emit(describe_survey(survey))
         if not run.display.as_json:
             width = min(run.display.console.width, PLAIN_WIDTH)
             for line in format_summary(survey, width):
                 run.display.console.print(line, soft_wrap=True)
-        return EXIT_DOWN if survey.is_down else EXIT_PROBLEMS if problems else EXIT_DONE
+        return {HEALTHY: EXIT_DONE, DOWN: EXIT_DOWN}.get(assess(survey).word, EXIT_PROBLEMS)
 
     click.get_current_context().exit(run_reporting_errors(work, partial(click.echo, err=True)))
 
@@ -139,7 +136,7 @@ async def await_health(run: CommandRunner, seconds: float) -> Survey:
     while True:
         try:
             survey = await observe_once(await run.observe())
-            if not list_problems(survey) or trio.current_time() >= deadline:
+            if assess(survey).word == HEALTHY or trio.current_time() >= deadline:
                 return survey
         except Unreachable as error:
             if isinstance(error, WrongPassword) or trio.current_time() >= deadline:
@@ -153,26 +150,6 @@ async def observe(observer: DeploymentObserver, app: Top) -> int:
     return EXIT_DONE
 
 
-async def observe_once(observer: DeploymentObserver) -> Survey:
-    """Return the first survey that has all nodes, and all sentinels if they answer in time.
-
-    The live view marks a server after a second of silence, and corrects that later. This survey is
-    final, so each server gets the whole timeout.
-    """
-    with trio.CancelScope() as scope:
-
-        def examine(survey: Survey) -> None:
-            is_complete = len(survey.sentinels) >= observer.sentinels and not observer.is_undecided
-            if is_complete and (observer.has_loaded_history or not survey.sentinels):
-                scope.cancel()
-            elif scope.deadline == math.inf:
-                limit = SENTINEL_DISCOVERY_TIMEOUT_SECONDS + observer.timeout
-                scope.deadline = trio.current_time() + limit
-
-        await observer.run(examine)
-    return observer.survey
-
-
 def format_plain(survey: Survey) -> str:
     """Return the survey as plain text."""
     width = shutil.get_terminal_size((PLAIN_WIDTH, 0)).columns
@@ -183,7 +160,7 @@ def describe_survey(survey: Survey) -> dict[str, Any]:
     """Return the survey for `--json`."""
     return {
         "cluster": survey.is_cluster,
-        "state": survey.verdict[0],
+        **assess(survey).as_json(),
         "nodes": [_describe(node) for node in survey.all()],
         "warnings": list(survey.warnings),
         "failovers": [_describe_failover(failover) for failover in survey.failovers],

@@ -9,6 +9,7 @@ from typing import Final
 from rich.text import Text
 
 from sentrio.cluster.operator.deployment.guarantees import ASYNCHRONOUS, REPLICAS
+from sentrio.cluster.operator.observer.health import Health, assess
 from sentrio.cluster.operator.observer.survey import NodeStatus, Severity, Survey
 from sentrio.cluster.operator.top.table import (
     GAP,
@@ -25,35 +26,20 @@ HEADER: Final = ("master", "replicas", "keys", "memory", "ops/s", "state")
 NUMBER_COLUMNS: Final = range(1, 5)
 
 
-def list_problems(survey: Survey) -> list[str]:
-    """Return what is wrong, the most serious first. A healthy deployment has nothing."""
-    faulty = [server for server in survey.all() if server.level is not Severity.GOOD]
-    faulty.sort(key=lambda server: -server.level)
-    problems = [f"{_name(server)}: {draw_state(server).plain}" for server in faulty]
-    verdict, level = survey.verdict
-    if survey.uncovered or (level is Severity.BAD and not faulty):
-        problems.insert(0, verdict)
-    problems += [f"{_name(node)}: not in sync" for node in survey.nodes if node.is_catching_up]
-    return [*problems, *survey.warnings]
-
-
-def _name(server: NodeStatus) -> str:
-    return f"{server.role.value or 'node'} {server.address}"
-
-
 def format_summary(survey: Survey, width: int) -> list[Text]:
-    """Return the lines of the screen. There are about 25 at most, for any number of nodes."""
-    problems = list_problems(survey)
-    lines = [_draw_headline(survey, problems), Text(), *_draw_shards(survey), Text()]
+    """Return the lines of the screen. There are about 30 at most, for any number of nodes."""
+    health = assess(survey)
+    problems = list(map(str, health.problems))
+    lines = [_draw_headline(survey, health), Text(), *_draw_shards(survey), Text()]
     facts = {
         "sentinels": _draw_count(survey.sentinels),
         "routers": _draw_count(survey.routers),
-        "failovers": Text(_describe_guarantee(survey.masters)),
+        "failovers": Text("" if survey.obstacles else _describe_guarantee(survey.masters)),
         "the last": draw_failover(survey.failovers[0], "") if survey.failovers else Text(),
     }
     lines += [Text.assemble((f"{name:<11}", "dim"), text) for name, text in facts.items() if text]
     if problems:
-        lines.append(Text())
+        lines += [Text(), *map(Text, textwrap.wrap(health.summary, width))]
     for problem in problems[:MAX_PROBLEMS]:
         wrapped = textwrap.wrap(problem, width, initial_indent="- ", subsequent_indent="  ")
         lines += map(Text, wrapped)
@@ -62,21 +48,15 @@ def format_summary(survey: Survey, width: int) -> list[Text]:
     return lines
 
 
-def _draw_headline(survey: Survey, problems: Sequence[str]) -> Text:
+def _draw_headline(survey: Survey, health: Health) -> Text:
     masters = survey.masters
-    if survey.is_down:
-        state = ("Down", STYLES[Severity.BAD])
-    elif problems:
-        state = ("Degraded", STYLES[Severity.TRANSIENT])
-    else:
-        state = ("Healthy", STYLES[Severity.GOOD])
     keys = sum(master.keys for master in masters if master.is_reachable)
     facts = [
         count(len(masters), "shard" if survey.is_cluster else "master"),
         f"{keys:,} key{'' if keys == 1 else 's'}",
         *sorted({node.version for node in survey.nodes if node.version}),
     ]
-    return Text.assemble(state, f": {', '.join(facts)}")
+    return Text.assemble((health.word, STYLES[health.level]), f": {', '.join(facts)}")
 
 
 def _draw_shards(survey: Survey) -> list[Text]:

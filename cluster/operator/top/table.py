@@ -11,6 +11,7 @@ from typing import Final
 from rich.text import Text
 
 from sentrio.cluster.operator.deployment.guarantees import ASYNCHRONOUS, DISK, REPLICAS
+from sentrio.cluster.operator.observer.health import assess
 from sentrio.cluster.operator.observer.survey import (
     OK,
     FailoverEvent,
@@ -210,7 +211,7 @@ def draw_title(survey: Survey, width: int) -> Text:
         counts.append(count(len(survey.routers), "router"))
     text = Text(", ".join(versions) + (" cluster" if survey.is_cluster else ""), "bold")
     text.append(f"  {', '.join(counts)}", "not bold")
-    verdict, level = survey.verdict
+    verdict, level, _, _ = assess(survey)
     text.truncate(width - len(verdict) - GAP, overflow="ellipsis", pad=True)
     text.append(" " * GAP)
     text.append(verdict, f"not bold {STYLES[level]}")
@@ -251,9 +252,9 @@ def format_lines(survey: Survey, width: int) -> list[Text]:
     columns = choose_columns(survey, width)
     lines = [draw_title(survey, width), Text(), draw_header(columns)]
     lines += [draw_row(columns, node) for node in survey.all()]
-    if survey.warnings:
+    if warnings := (*survey.obstacles, *survey.warnings):
         lines += [Text(), Text("warnings")]
-        lines += [Text(line) for text in survey.warnings for line in textwrap.wrap(text, width)]
+        lines += [Text(line) for text in warnings for line in textwrap.wrap(text, width)]
     if survey.failovers:
         lines += [Text(), Text("failovers"), *map(draw_failover, survey.failovers)]
     return lines

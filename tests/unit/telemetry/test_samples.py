@@ -11,7 +11,7 @@ import pytest
 from sentrio.node.engine.information import Fields
 from sentrio.node.telemetry.catalogue import METRICS
 from sentrio.node.telemetry.exposition import render
-from sentrio.node.telemetry.readiness import unready_reason
+from sentrio.node.telemetry.readiness import find_fault
 from sentrio.node.telemetry.samples import Sample, read_databases, read_fields, read_identity
 from sentrio.node.telemetry.telemetry import Telemetry
 from tests.inprocess import LocalServer
@@ -154,7 +154,8 @@ def test_samples_are_of_declared_metrics_with_declared_labels() -> None:
     ],
 )
 def test_readiness(fields: dict[str, object], reason: str) -> None:
-    assert unready_reason(fields) == reason
+    fault = find_fault(fields)
+    assert ("" if fault is None else fault.unready_reason) == reason
 
 
 def test_libraries_are_imported_only_where_there_is_a_port() -> None:

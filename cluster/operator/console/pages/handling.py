@@ -15,11 +15,11 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, PlainTextResponse, RedirectResponse, Response
 
 from sentrio.cluster.operator.console.accounts import Account
-from sentrio.cluster.operator.console.advice import assess
 from sentrio.cluster.operator.console.jobs import describe_failure
 from sentrio.cluster.operator.console.pages.formats import FILTERS
 from sentrio.cluster.operator.console.state import Console
 from sentrio.cluster.operator.deployment.errors import Failed, Refused, find_failure
+from sentrio.cluster.operator.observer.health import assess
 from sentrio.cluster.operator.observer.survey import NodeStatus
 
 T = TypeVar("T")

@@ -7,9 +7,9 @@ from typing import Any, Final, NamedTuple
 
 from starlette.responses import Response
 
-from sentrio.cluster.operator.console.advice import Problem
 from sentrio.cluster.operator.console.pages.handling import Visit, page
 from sentrio.cluster.operator.console.pages.slot_map import draw_loads, draw_slots, place_label
+from sentrio.cluster.operator.observer.health import Problem
 from sentrio.cluster.operator.observer.survey import NodeStatus, Severity, Survey
 
 BUSIEST_SLOTS: Final = 5

@@ -7,11 +7,11 @@ from dataclasses import replace
 from sentrio.cluster.operator.observer.changes import RECENT, compare
 from sentrio.cluster.operator.observer.survey import (
     CONNECTING,
-    LINK_DOWN,
     ServerRole,
     Severity,
     Survey,
 )
+from sentrio.node.telemetry.readiness import LINK_DOWN
 from tests.unit.cluster.observer.surveys import MOMENT, at, change, make_cluster, make_failover
 
 

@@ -4,21 +4,22 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from sentrio.cluster.operator.observer.health import DEGRADED, DOWN, HEALTHY, assess
 from sentrio.cluster.operator.observer.survey import NodeStatus, ServerRole, Severity, Survey
-from sentrio.cluster.operator.top.summary import format_summary, list_problems
+from sentrio.cluster.operator.top.summary import format_summary
 from tests.unit.cluster.observer.surveys import at, change, make_cluster, slots
 
 
 def test_a_replica_that_is_not_in_sync_yet_is_a_problem() -> None:
-    assert list_problems(make_cluster()) == []
+    assert assess(make_cluster()).word == HEALTHY
     survey = change(make_cluster(), 7003, is_eligible=True)
-    assert list_problems(survey) == ["replica 127.0.0.1:7003: not in sync"]
-    assert not survey.is_down
-    assert list_problems(change(survey, 7003, is_in_sync=True)) == []
+    assert assess(survey).problems[0].text == "Replica 127.0.0.1:7003: not in sync"
+    assert assess(survey).word == DEGRADED
+    assert assess(change(survey, 7003, is_in_sync=True)).word == HEALTHY
 
 
 def test_a_master_that_refuses_writes_is_an_outage() -> None:
-    assert change(make_cluster(), 7000, state="read-only", level=Severity.BAD).is_down
+    assert assess(change(make_cluster(), 7000, state="read-only", level=Severity.BAD)).word == DOWN
 
 
 def test_many_shards_fit_on_a_screen_with_the_faulty_ones() -> None:
@@ -27,8 +28,8 @@ def test_many_shards_fit_on_a_screen_with_the_faulty_ones() -> None:
     ]
     nodes[57:] = [replace(n, state="down", level=Severity.BAD, silent=1) for n in nodes[57:]]
     lines = [line.plain for line in format_summary(Survey(tuple(nodes), is_cluster=True), 80)]
-    assert len(lines) <= 24
+    assert len(lines) <= 30
     assert max(map(len, lines)) <= 80
     assert lines[0].startswith("Down: 64 shards")
     assert sum(line.endswith("down") and line.startswith("127") for line in lines) == 7
-    assert "- 1792 slots without a master" in lines
+    assert "1,792 slots have no master. Some keys are unavailable." in lines

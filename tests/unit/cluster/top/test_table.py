@@ -57,7 +57,7 @@ def test_guarantees_and_warnings_fit_a_narrow_terminal() -> None:
         lines = draw(change(survey, port, guarantee=guarantee, is_in_sync=is_in_sync), 78)
         assert next(line for line in lines if f":{port} " in line).rstrip().endswith(shown)
     lines = draw(survey, 78)
-    assert lines[0].endswith("1 warning")
+    assert lines[0].endswith("Degraded")
     assert max(map(len, lines)) <= 78
     assert " ".join(lines[-2:]) == survey.warnings[0].strip()
 
@@ -89,14 +89,14 @@ def test_figures_of_a_silent_node_are_left_out() -> None:
 @pytest.mark.parametrize(
     ("survey", "verdict"),
     [
-        (make_cluster(), "all ok"),
-        (change(make_cluster(), 7003, state="link down", level=Severity.BAD), "1 not ok"),
-        (change(make_cluster(), 7000, silent=1), "5461 slots without a master"),
+        (make_cluster(), "Healthy"),
+        (change(make_cluster(), 7003, state="link down", level=Severity.BAD), "Degraded"),
+        (change(make_cluster(), 7000, silent=1), "Down"),
         (
             change(replace(make_cluster(), is_cluster=False), 7000, role=ServerRole.REPLICA),
-            "all ok",
+            "Healthy",
         ),
-        (Survey(()), "no master answers"),
+        (Survey(()), "Connecting"),
     ],
 )
 def test_title(survey: Survey, verdict: str) -> None:

@@ -1,25 +1,31 @@
-"""Says in plain words whether a deployment is well, and what to do if it is not."""
+"""The one verdict on a deployment, which `status`, `top`, `cluster check` and the console show."""
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from sentrio.cluster.operator.deployment.guarantees import ASYNCHRONOUS, REPLICAS
 from sentrio.cluster.operator.observer.survey import (
     CONNECTING,
-    LINK_DOWN,
     NodeStatus,
     ServerRole,
     Severity,
     Survey,
 )
+from sentrio.node.telemetry.readiness import FULL_RESYNC, LINK_DOWN, LOADING
+
+HEALTHY: Final = "Healthy"
+DEGRADED: Final = "Degraded"
+NO_FAILOVER: Final = "No failover"
+DOWN: Final = "Down"
 
 # By the state of a server that answers.
 REMEDIES: Final = {
-    CONNECTING: "The console is waiting for its first reply.",
-    "loading": "It serves again once it has loaded its data.",
-    "full resync": "It is copying its master's data, and cannot replace it until that is done.",
-    LINK_DOWN: "Check that its master is running, and that masterauth is right.",
+    CONNECTING: "It has not replied yet.",
+    LOADING: "It serves again once it has loaded its data.",
+    FULL_RESYNC: "It is copying its master's data, and cannot replace it until that is done.",
+    LINK_DOWN: "Check that its master is running, and accepts its password.",
+    "behind": "It waits for a replica that may have newer data to take over.",
     "starting": "It is waiting for the sentinels. Check that most of them are running.",
     "stalled": "It cannot reach most of the sentinels. Check them, and the network between.",
     "deposed": "It has been replaced. The sentinels will make it a replica.",
@@ -29,8 +35,8 @@ REMEDIES: Final = {
     "busy": "A script blocks it. Send it SCRIPT KILL or FUNCTION KILL.",
     "failing over": "It is replacing a master.",
     "master down": "It will replace the master if most sentinels agree, and a replica is fit.",
-    "wrong password": "Restart the console with the current password.",
-    "no permission": "Allow the console's user to run INFO and CLUSTER.",
+    "wrong password": "It refuses the password that this program was given.",
+    "no permission": "Allow this program's user to run INFO and CLUSTER.",
 }
 
 
@@ -41,14 +47,22 @@ class Problem(NamedTuple):
     text: str
     remedy: str = ""
 
+    def __str__(self) -> str:
+        return f"{self.text}. {self.remedy}" if self.remedy else self.text
+
 
 class Health(NamedTuple):
-    """The state in one word, a sentence that explains it, and the problems, the worst first."""
+    """The state's name, a sentence that explains it, and the problems, the worst first."""
 
     word: str
     level: Severity
     summary: str
     problems: list[Problem]
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the verdict for `--json`."""
+        problems = list(map(str, self.problems))
+        return {"state": self.word, "healthy": self.word == HEALTHY, "problems": problems}
 
 
 def assess(survey: Survey) -> Health:
@@ -56,6 +70,7 @@ def assess(survey: Survey) -> Health:
     if not survey.nodes:
         return Health("Connecting", Severity.TRANSIENT, "Waiting for the servers to answer.", [])
     problems = [_explain(each, survey) for each in survey.all() if each.level is not Severity.GOOD]
+    problems[:0] = [Problem(Severity.BAD, text) for text in survey.obstacles]
     problems.sort(key=lambda problem: -problem.level)
     problems += [
         Problem(Severity.TRANSIENT, f"Replica {node.address}: not in sync", "It is catching up.")
@@ -63,20 +78,23 @@ def assess(survey: Survey) -> Health:
         if node.is_catching_up
     ]
     problems += [Problem(Severity.TRANSIENT, text) for text in survey.warnings]
-    if survey.is_down:
-        slots = survey.uncovered
+    slots, masters = survey.uncovered, survey.masters
+    if slots or not masters or any(master.level is Severity.BAD for master in masters):
         summary = f"{slots:,} slots have no master." if slots else "A master does not serve."
-        return Health("Down", Severity.BAD, f"{summary} Some keys are unavailable.", problems)
+        return Health(DOWN, Severity.BAD, f"{summary} Some keys are unavailable.", problems)
+    if survey.obstacles:
+        summary = "All keys are served, but a failover could not succeed right now."
+        return Health(NO_FAILOVER, Severity.BAD, summary, problems)
     if problems:
         summary = "All keys are served, but something needs attention."
-        return Health("Degraded", Severity.TRANSIENT, summary, problems)
+        return Health(DEGRADED, Severity.TRANSIENT, summary, problems)
     guarantees = {master.guarantee for master in survey.masters} - {""}
     summary = "All servers are up."
     if guarantees == {REPLICAS}:
         summary += " Any master can fail without losing an acknowledged write."
     elif ASYNCHRONOUS in guarantees and len(survey.nodes) > len(survey.masters):
         summary += " Replication is asynchronous, so a failover may lose the latest writes."
-    return Health("Healthy", Severity.GOOD, summary, [])
+    return Health(HEALTHY, Severity.GOOD, summary, [])
 
 
 def _explain(server: NodeStatus, survey: Survey) -> Problem:

@@ -1,0 +1,121 @@
+"""Finds what would make the failover of a working master fail right now.
+
+The servers' own views count, not whether this program reaches them: a sentinel that answers here
+may be unable to log in to the nodes. A master that has no replica at all promises no failover.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Final
+
+from sentrio.cluster.operator.deployment.guarantees import (
+    ACTING_STATES,
+    SyncReport,
+    read_sync_report,
+)
+from sentrio.cluster.operator.observer.probes import NodeProbe
+from sentrio.cluster.operator.observer.sentinels import SentinelProbe
+from sentrio.cluster.operator.observer.survey import Severity, Survey
+from sentrio.node.client.address import Address
+
+MAX_MASTERS_NAMED: Final = 3
+
+NO_REPLICA: Final = "no replica is connected and up to date. Start one, or read its log"
+NO_VOTERS: Final = (
+    "most sentinels do not vote on the in-sync set. They are down, refuse the nodes' password, or "
+    "have lost their config files"
+)
+NO_SENTINEL: Final = "no sentinel is connected. Start the sentinels, or check their password"
+NO_QUORUM: Final = (
+    "too few sentinels reach each other. Start the others, or give them all the same password"
+)
+NO_LOGIN: Final = (
+    "too few sentinels can use the master and a replica. Check their password for the nodes, "
+    "the network between, and replica-priority"
+)
+
+
+def list_obstacles(
+    survey: Survey,
+    nodes: Mapping[Address, NodeProbe],
+    sentinels: Collection[SentinelProbe] | None,
+    resolve: Callable[[Address], Address],
+) -> list[str]:
+    """Return one sentence for each obstacle, with its masters and its remedy.
+
+    ``sentinels`` is None while some may have yet to be discovered. ``resolve`` translates an
+    address that a server reports to the one in the survey.
+    """
+    masters: dict[str, list[str]] = defaultdict(list)
+    for master in survey.masters:
+        followers = [node for node in survey.nodes if node.master == master.address]
+        if master.level is not Severity.GOOD or not followers:
+            continue
+        if survey.is_cluster and not master.slots:
+            continue
+        replicas = [nodes[node.address] for node in followers if node.level is Severity.GOOD]
+        report = read_sync_report(nodes[master.address].info)
+        obstacle = _examine_shard(report, replicas)
+        is_automatic = survey.is_cluster and not report.takes_part and any(map(_elects, replicas))
+        is_expected = survey.is_cluster or report.takes_part or bool(sentinels)
+        if not obstacle and sentinels is not None and is_expected and not is_automatic:
+            obstacle = _examine_sentinels(master.address, sentinels, resolve)
+        if obstacle:
+            masters[obstacle].append(str(master.address))
+    return [
+        f"{_list_names(sorted(names))} cannot fail over: {text}." for text, names in masters.items()
+    ]
+
+
+def _examine_shard(master: SyncReport, replicas: Sequence[NodeProbe]) -> str:
+    """Return the obstacle that the nodes themselves report, or an empty text."""
+    reports = [
+        read_sync_report(replica.info)
+        for replica in replicas
+        if replica.info.get("slave_failed_commands", "0") == "0"
+    ]
+    if master.state not in ACTING_STATES:
+        return "" if reports else NO_REPLICA
+    members = [report for report in reports if report.is_member]
+    # A replica needs the sentinels' votes to promote itself.
+    if not master.has_majority or (members and not any(each.has_majority for each in members)):
+        return NO_VOTERS
+    return "" if members else NO_REPLICA
+
+
+def _elects(replica: NodeProbe) -> bool:
+    """Return whether a cluster's replica replaces its master without sentinels."""
+    return replica.own is None or "nofailover" not in replica.own.flags
+
+
+def _examine_sentinels(
+    master: Address, sentinels: Collection[SentinelProbe], resolve: Callable[[Address], Address]
+) -> str:
+    """Return why the sentinels could not replace a master, or an empty text."""
+    views = [
+        (probe, seen)
+        for probe in sentinels
+        for seen in (() if probe.fault else probe.masters)
+        if resolve(seen.address) == master
+    ]
+    # A sentinel that this program cannot ask may well be working.
+    unknown = sum(
+        not probe.has_exited if probe.fault else not probe.has_answered for probe in sentinels
+    )
+    if not views:
+        return "" if unknown else NO_SENTINEL
+    total = max(seen.sentinels for _, seen in views)
+    needed = max(total // 2 + 1, *(seen.quorum for _, seen in views))
+    unknown += max(0, total - len(sentinels))
+    is_split = all(seen.name in probe.without_quorum for probe, seen in views)
+    if is_split or len(views) + unknown < needed:
+        return NO_QUORUM
+    blind = sum(seen.is_down or seen.name in probe.without_candidate for probe, seen in views)
+    return NO_LOGIN if len(views) - blind + unknown < needed else ""
+
+
+def _list_names(names: Sequence[str]) -> str:
+    more = len(names) - MAX_MASTERS_NAMED
+    return ", ".join(names[:MAX_MASTERS_NAMED]) + (f" and {more} more" if more > 0 else "")

@@ -1,0 +1,102 @@
+"""`status`, `top` and `cluster check` give one verdict, which says when no failover is possible."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from sentrio.testing import SENTRIO, Cluster, ClusterNode, scale_timeout, wait_until
+from tests.servers import node_command
+
+PASSWORD = "secret"
+LIMIT = 60.0
+
+
+def run(cluster: Cluster, *words: str, entry: ClusterNode | None = None) -> tuple[int, Any]:
+    command = [*SENTRIO, *words, (entry or cluster.masters[0]).endpoint, "-a", PASSWORD, "--json"]
+    done = subprocess.run(
+        command, capture_output=True, text=True, check=False, timeout=scale_timeout(LIMIT)
+    )
+    return done.returncode, json.loads(done.stdout)
+
+
+def expect(cluster: Cluster, state: str, problem: str = "") -> None:
+    """Wait for a verdict, and check that all programs give it."""
+
+    def is_reached() -> bool:
+        document = run(cluster, "status")[1]
+        return document["state"] == state and problem in " ".join(document["problems"])
+
+    wait_until(is_reached, f"{state}: {problem}", LIMIT)
+    codes = []
+    for words in (["status"], ["cluster", "check"], ["top"]):
+        code, document = run(cluster, *words)
+        assert document["state"] == state, document
+        codes.append(code)
+    assert codes == {"Healthy": [0, 0, 0], "Degraded": [1, 0, 0], "No failover": [1, 1, 0]}[state]
+
+
+@pytest.fixture(params=[True, False], ids=["synchronous", "asynchronous"])
+def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
+    with Cluster(
+        shards=1, replicas=1, sentinels=3, password=PASSWORD, sync_replication=request.param
+    ) as started:
+        yield started
+
+
+def test_without_a_quorum(cluster: Cluster) -> None:
+    expect(cluster, "Healthy")
+    cluster.sentinels[0].kill()
+    expect(cluster, "Degraded")
+    for sentinel in cluster.sentinels[1:]:
+        sentinel.kill()
+        expect(cluster, "No failover", "sentinel")
+
+
+@pytest.mark.parametrize("cluster", [False], indirect=True)
+def test_sentinels_are_found_from_a_node_that_they_do_not_monitor(cluster: Cluster) -> None:
+    empty = cluster.add(node_command())
+    cluster.meet(empty)
+    cluster.wait_for_members(3)
+    wait_until(lambda: run(cluster, "status", entry=empty)[1]["healthy"], "the verdict", LIMIT)
+
+
+@pytest.mark.long
+def test_sentinels_with_a_wrong_password_for_the_nodes(cluster: Cluster) -> None:
+    for sentinel in cluster.sentinels:
+        sentinel.call("SENTINEL", "SET", cluster.service, "auth-pass", "wrong")
+    expect(cluster, "No failover", "password")
+
+
+def test_without_a_working_replica(cluster: Cluster) -> None:
+    (replica,) = (node for node in cluster.nodes if node is not cluster.masters[0])
+    replica.kill()
+    expect(cluster, "No failover", "no replica is connected")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("cluster", [True], indirect=True)
+def test_a_replica_with_a_wrong_password_for_the_sentinels(cluster: Cluster) -> None:
+    (replica,) = (node for node in cluster.nodes if node is not cluster.masters[0])
+    replica.call("CONFIG", "SET", "sync-sentinel-pass", "wrong")
+    expect(cluster, "No failover", "do not vote")
+
+
+@pytest.mark.parametrize("cluster", [True], indirect=True)
+def test_sentinels_that_have_lost_their_state(cluster: Cluster) -> None:
+    for sentinel in cluster.sentinels:
+        sentinel.kill()
+    for sentinel in cluster.sentinels:
+        kept = ("monitor-cluster", "auth-pass", "down-after-milliseconds")
+        lines = [
+            line
+            for line in sentinel.file.read_text().splitlines()
+            if not line.startswith("sentinel ") or (line.split()[1] in kept and "/" not in line)
+        ]
+        sentinel.file.write_text("\n".join([*lines, ""]))
+        sentinel.start()
+    expect(cluster, "No failover", "lost their config files")
