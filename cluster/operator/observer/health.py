@@ -78,7 +78,8 @@ def assess(survey: Survey) -> Health:
         if node.is_catching_up
     ]
     problems += [Problem(Severity.TRANSIENT, text) for text in survey.warnings]
-    slots, masters = survey.uncovered, survey.masters
+    slots = survey.uncovered
+    masters = [master for master in survey.masters if master.slots or not survey.is_cluster]
     if slots or not masters or any(master.level is Severity.BAD for master in masters):
         summary = f"{slots:,} slots have no master." if slots else "A master does not serve."
         return Health(DOWN, Severity.BAD, f"{summary} Some keys are unavailable.", problems)

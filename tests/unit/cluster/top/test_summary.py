@@ -22,6 +22,12 @@ def test_a_master_that_refuses_writes_is_an_outage() -> None:
     assert assess(change(make_cluster(), 7000, state="read-only", level=Severity.BAD)).word == DOWN
 
 
+def test_a_master_without_slots_causes_no_outage() -> None:
+    survey = make_cluster()
+    empty = NodeStatus(at(7006), ServerRole.MASTER, state="cluster down", level=Severity.BAD)
+    assert assess(replace(survey, nodes=(*survey.nodes, empty))).word == DEGRADED
+
+
 def test_many_shards_fit_on_a_screen_with_the_faulty_ones() -> None:
     nodes = [
         NodeStatus(at(7000 + n), ServerRole.MASTER, slots=slots(256 * n, 256)) for n in range(64)
