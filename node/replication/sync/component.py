@@ -59,10 +59,8 @@ STALLED: Final = (
     "removal, or the append-only file cannot be synced."
 )
 CONNECTION_DIRECTIVES: Final = (
-    "sync-sentinels",
-    "sync-sentinel-user",
-    "sync-sentinel-pass",
-    "bind-source-addr",
+    *("sync-sentinels", "sync-sentinel-user", "sync-sentinel-pass"),
+    *("bind-source-addr", "protected-control", "cluster-secret"),
 )
 DIRECTIVES: Final = (
     *("sync-replication", "sync-master-name", "sync-replica-timeout", "sync-eligible"),
