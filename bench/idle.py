@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import json
 import os
 import pty
-import shlex
 import statistics
 import subprocess
-import tempfile
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, Final
 

@@ -254,7 +254,7 @@ class FailureDetector:
         state = self._state
         myself = state.myself
         is_exempt = state.up or myself.is_replica or node is myself
-        is_exempt |= self._machine.catalog.links.is_dormant(node)
+        is_exempt |= self._machine.catalog.links.is_unneeded(node)
         return not is_exempt and node.pong_received <= self._first_update_at
 
     def _count_masters(self) -> None:

@@ -117,7 +117,7 @@ class GossipProtocol:
             if node.link is None and node.has_address:
                 if not machine.catalog.view.is_remote_peer(node):
                     self._connect(node)
-                elif machine.catalog.links.is_dormant(node):
+                elif machine.catalog.links.is_unneeded(node):
                     node.ping_sent = 0
                     node.flags &= ~PFAIL
                 elif self._is_dial_due(node):

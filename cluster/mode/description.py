@@ -57,8 +57,8 @@ def describe_node(
         if bits & state.unclaimed:
             ranges = SlotRanges(find_ranges(bits & ~state.unclaimed))
     # A node to which no link is needed counts as connected, unless it has failed.
-    is_dormant = node.link is None and not node.ping_sent and not node.failed and node.has_address
-    connected = node is state.myself or is_dormant or (node.link is not None and node.link.open)
+    is_unneeded = node.link is None and not node.ping_sent and not node.failed and node.has_address
+    connected = node is state.myself or is_unneeded or (node.link is not None and node.link.open)
     epoch = node.master.config_epoch if node.master is not None else node.config_epoch
     line = (
         f"{node.name} {describe_address(node, aux, tls, audience)} {node.describe_flags()} {master}"

@@ -181,7 +181,7 @@ PING x
 """.strip().splitlines()
 # The commands for clusters, which Redis's sentinels do not monitor.
 CLUSTERS: Final = {"CLUSTER", "CLUSTERS", "MONITOR-CLUSTER"}
-IN_SYNC_SETS: Final = {"SYNC-FORGET", "SYNC-SETS", "SYNC-STALL", "SYNC-VOTE"}
+IN_SYNC_SETS: Final = {"SYNC-CATALOG", "SYNC-FORGET", "SYNC-SETS", "SYNC-STALL", "SYNC-VOTE"}
 VALKEY: Final = {"PRIMARY", "PRIMARIES", "GET-PRIMARY-ADDR-BY-NAME", "IS-PRIMARY-DOWN-BY-ADDR"}
 # Events that the steps cause at once.
 TOLD: Final = {b"+monitor", b"-monitor", b"+set", b"+new-epoch", b"+vote-for-leader"}

@@ -124,7 +124,7 @@ def test_an_application_keeps_its_data_and_commands(deployment: Deployment) -> N
         *("REPLCONF listening-port 1", "PSYNC ? -1", "SYNC", "REPLICAOF NO ONE", "FAILOVER ABORT"),
         *("CLUSTER MEET 127.0.0.1 1", "CLUSTER FAILOVER", "CLUSTER FORGET nobody"),
         *("CLUSTER ROUTER_ANNOUNCE 127.0.0.1 1", "CLUSTER TRANSACTION_FORGET id"),
-        *("CLUSTER SYNCSLOTS OWNERSHIP", "CLUSTER SETSLOT 0 STABLE", "CLIENT PAUSE 1"),
+        *("CLUSTER CATALOG x 1", "CLUSTER SETSLOT 0 STABLE", "CLIENT PAUSE 1"),
         *("SHUTDOWN ABORT", "SAVE", "CONFIG SET masterauth x", "CONFIG SET sync-sentinels a:1"),
         *("CONFIG SET protected-control no", "CONFIG SET maxmemory 0 cluster-announce-port 1"),
     ],
@@ -198,7 +198,12 @@ def test_sentinels_tell_applications_the_masters_and_nothing_more(deployment: De
     sentinels.sentinels[0].close()
     with log_in(deployment.sentinel, PASSWORD) as client:
         for words in (
-            *("SYNC-VOTE x", "SYNC-FORGET x", "IS-MASTER-DOWN-BY-ADDR 127.0.0.1 1 0 *"),
+            *(
+                "SYNC-VOTE x",
+                "SYNC-CATALOG x",
+                "SYNC-FORGET x",
+                "IS-MASTER-DOWN-BY-ADDR 127.0.0.1 1 0 *",
+            ),
             *("FAILOVER x", "MONITOR x 127.0.0.1 1 1", "SET x quorum 1", "RESET x", "REMOVE x"),
             *("CONFIG GET sentinel-pass", "DEBUG", "SIMULATE-FAILURE HELP"),
         ):

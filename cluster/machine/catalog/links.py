@@ -64,7 +64,7 @@ class LinkPolicy:
         peers += [machine.myself, machine.myself.master, machine.shard.next_master]
         self._shards = {node.shard for node in peers if node is not None}
 
-    def is_dormant(self, node: ClusterNode) -> bool:
+    def is_unneeded(self, node: ClusterNode) -> bool:
         """Return whether this node opens no link to another one."""
         is_needed = node.inbound is not None or node.in_handshake or node.shard in self._shards
         return self.is_sparse and not is_needed and not self.is_hub

@@ -26,10 +26,11 @@ from sentrio.cluster.operator.observer.monitoring import (
 )
 from sentrio.cluster.operator.observer.probes import ServerProbe
 from sentrio.cluster.operator.observer.survey import Cause, FailoverEvent, LogEvent
-from sentrio.node.client.address import Address
+from sentrio.node.client.address import Address, parse_address
 from sentrio.node.client.codec import Reply, Request, Word, parse_pairs
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.replication.sync.catalog.topology import MAX_MESHED_NODES
 
 PROBE_INTERVAL_SECONDS: Final = 5.0
 """The interval between polls of a sentinel. It can be long, since sentinels also publish events."""
@@ -103,14 +104,25 @@ class SentinelTracker:
         Never returns. ``nodes`` returns the addresses of the nodes that answer.
         """
         while True:
-            for address in [] if self._is_any_known() else nodes():
+            addresses = [] if self._is_any_known() else list(nodes())
+            for address in addresses:
                 with contextlib.suppress(Unreachable):
+                    if len(addresses) > MAX_MESHED_NODES and await self._ask(address, nursery):
+                        break
                     connection = self._pool.open(address, self._pool.timeout)
                     self.add(*await find_sentinel(connection), nursery)
                     break
             await trio.sleep(
                 PROBE_INTERVAL_SECONDS if self._is_any_known() else RETRY_INTERVAL_SECONDS
             )
+
+    async def _ask(self, node: Address, nursery: trio.Nursery) -> bool:
+        """Add a node's `sync-sentinels`, if any, since a large cluster gets no hellos."""
+        (reply,) = await self._pool.pipeline(node, [("CONFIG", "GET", "sync-sentinels")])
+        words = reply[1].decode().split() if isinstance(reply, list) and reply else []
+        for word in words:
+            self.add(parse_address(word), "", nursery)
+        return bool(words)
 
     def _is_any_known(self) -> bool:
         return any(not probe.fault for probe in self.probes.values())
