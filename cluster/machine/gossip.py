@@ -486,6 +486,8 @@ class GossipProtocol:
         kind = packet.type
         if kind != message.PONG:
             self._learn_own_address(link, kind)
+            if kind == message.MEET:
+                machine.catalog.note_meeting()
             if sender is None and kind == message.MEET:
                 ip = packet.ip or link.peer
                 fresh = self.begin_handshake(ip, packet.port, packet.bus_port, HANDSHAKE)
@@ -542,7 +544,6 @@ class GossipProtocol:
     def _complete_handshake(self, node: ClusterNode, packet: Packet) -> None:
         """Learn the name and role of a node that has answered a handshake."""
         self._state.rename(node, packet.sender)
-        self._machine.catalog.note_handshake()
         node.flags = node.flags & ~HANDSHAKE | packet.flags & (MASTER | REPLICA)
         if packet.flags & REPLICA:
             node.flags &= ~MASTER

@@ -79,6 +79,7 @@ class Settings:
     def __init__(self) -> None:
         self.node_timeout = 15_000
         self.ping_interval = 1_000
+        self.mesh_limit = 16  # nodes
         self.replica_validity_factor = 10  # times the node timeout; 0: data is never too old
         self.replica_no_failover = False
         self.replica_ping_period = 10_000  # repl-ping-replica-period
@@ -460,6 +461,7 @@ class Machine:
     def meet(self, ip: str, port: int, bus_port: int, now: int) -> None:
         """Begin a handshake with the node at an address, unless one is under way."""
         self.now = now
+        self.catalog.note_meeting()
         for node in self.state.nodes.values():
             if node.in_handshake and node.ip == ip and node.bus_port == bus_port:
                 return

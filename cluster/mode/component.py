@@ -60,6 +60,7 @@ TICK_NS: Final = 1_000_000_000 // TICKS_PER_SECOND
 DIRECTIVES: Final = (
     "cluster-node-timeout",
     "cluster-ping-interval",
+    "cluster-mesh-limit",
     "cluster-replica-validity-factor",
     "cluster-replica-no-failover",
     "cluster-manual-failover-timeout",
@@ -255,6 +256,7 @@ class ClusterMode(Component, ClusterDriver):
         myself = self.machine.myself
         settings.node_timeout = config.integer("cluster-node-timeout")
         settings.ping_interval = config.integer("cluster-ping-interval")
+        settings.mesh_limit = config.integer("cluster-mesh-limit")
         settings.replica_validity_factor = config.integer("cluster-replica-validity-factor")
         # With synchronous replication, only the sentinels replace a master.
         settings.replica_no_failover = config.boolean(

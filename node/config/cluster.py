@@ -48,6 +48,14 @@ CLUSTER: Final[list[Directive]] = [
         "Milliseconds without an answer after which a node is considered failed.",
     ),
     Integer(
+        "cluster-mesh-limit",
+        16,
+        0,
+        INT64_MAX,
+        "With `sync-replication`, up to this many nodes all have links to each other. In a larger "
+        "cluster, a node opens only the links that it needs.",
+    ),
+    Integer(
         "cluster-ping-interval",
         1000,
         0,

@@ -35,7 +35,7 @@ FURTHER_VALUES = {
 OWN = {
     "busy-poll-us",
     *("slow-read-threshold", "slow-read-max-children", "slow-read-max-memory"),
-    *("metrics-port", "metrics-bind"),
+    *("metrics-port", "metrics-bind", "cluster-mesh-limit"),
     *("cluster-announce-for", "cluster-transaction-chunk-size", "cluster-open-slot-timeout"),
     *("cluster-secret", "cluster-previous-secret", "cluster-secret-optional"),
     "protected-control",

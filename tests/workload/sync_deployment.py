@@ -37,6 +37,8 @@ class SyncDeployment(Deployment):
         # Decided without a draw, which would give all seeds other faults.
         if hash(draw.getstate()[1]) % 2:
             self.node_lines.append("cluster-transaction-chunk-size 128")
+        if hash(draw.getstate()[1]) // 2 % 2:
+            self.node_lines.append("cluster-mesh-limit 2")
 
     def __str__(self) -> str:
         return (

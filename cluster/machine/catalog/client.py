@@ -177,8 +177,8 @@ class CatalogClient:
         if self.follower is not None and id == self.follower.id:
             self.follower.note_epoch(epoch, self._machine.now)
 
-    def note_handshake(self) -> None:
-        """Note that this node has met another one, which lets it rejoin after its removal."""
+    def note_meeting(self) -> None:
+        """Note a CLUSTER MEET to or about this node, which lets it rejoin after its removal."""
         self.planner.is_invited = True
         self._planned = ()
 

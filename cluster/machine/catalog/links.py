@@ -2,7 +2,7 @@
 
 Redis links every node with every other. With 100 nodes, setting up those 9,900 links takes longer
 than all the rest of the start, and the catalog leaves most of them without a purpose. So in a
-cluster of more than ``MAX_MESHED_NODES``, a node opens a link only
+cluster of more than `cluster-mesh-limit` nodes, a node opens a link only
 
 - to the nodes of its own shard, and of a shard with which it exchanges slots;
 - to a node that has opened one to it;
@@ -15,8 +15,6 @@ A node thus has a link to every node that may want its published messages.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
-
-from sentrio.node.replication.sync.catalog.topology import MAX_MESHED_NODES
 
 if TYPE_CHECKING:
     from sentrio.cluster.machine.machine import Machine
@@ -49,7 +47,7 @@ class LinkPolicy:
         view = machine.catalog.view
         # A node that is joining does not know the size of the cluster yet.
         self.is_sparse = (
-            (len(state.nodes) > MAX_MESHED_NODES or not view.lists(machine.myself))
+            (len(state.nodes) > machine.settings.mesh_limit or not view.lists(machine.myself))
             and machine.catalog.is_binding
             and all(node.in_handshake or view.takes_part(node) for node in state.others())
         )

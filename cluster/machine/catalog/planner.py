@@ -46,7 +46,7 @@ class CatalogPlanner:
 
     departures  the listed nodes that have switched synchronous replication off, by ID
     removals    the nodes that an operator has told this one to forget, by ID
-    is_invited  this node has completed a handshake since it last saw that it was removed
+    is_invited  this node has been part of a CLUSTER MEET since its entry last changed
     """
 
     def __init__(self, machine: Machine, view: CatalogView) -> None:

@@ -27,7 +27,7 @@ SHARD: Final = "shard"
 FAILED: Final = "failed"
 REMOVED: Final = "removed"
 MAX_MESHED_NODES: Final = 16
-"""Up to this many nodes all have links to each other. In a larger cluster, few do."""
+"""The default of `cluster-mesh-limit`. Few nodes of a larger cluster have links to each other."""
 MAX_REMOVED_NODES: Final = 200  # beyond that, the oldest are dropped
 
 _ID: Final = "[0-9A-Za-z]{40}"

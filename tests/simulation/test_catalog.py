@@ -1,0 +1,217 @@
+"""The sentinels' catalog decides on a cluster's nodes, their health and their slots.
+
+`docs/internals/catalog.md` describes the protocol. All scenarios run whole servers in virtual time.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing
+from functools import partial
+from typing import Final
+
+import pytest
+import trio
+
+from sentrio.cluster.machine.catalog.client import IDLE_POLL_MS
+from sentrio.cluster.machine.state import ClusterNode
+from sentrio.node.client.address import Address
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply
+from sentrio.node.client.login import Credentials
+from sentrio.node.protocol.slots import SLOTS
+from tests.simulation.two_shards import (
+    SLOT,
+    STILL_KEYS,
+    TwoShards,
+    get_machine,
+    is_recorded,
+    run_scenario,
+)
+from tests.workload.deployment import extend_config
+from tests.workload.platform import CONFIG_FILE, Process
+
+SPARSE: Final = "cluster-mesh-limit 2"
+OTHER_KEY: Final = b"a"  # of the second shard
+
+
+def find(viewer: Process, node: Process) -> ClusterNode | None:
+    return get_machine(viewer).state.find(get_machine(node).myself.name)
+
+
+async def await_catalog(cluster: TwoShards) -> None:
+    """Wait until all nodes have the same catalog, which lists all nodes and slots."""
+
+    def is_complete() -> bool:
+        machines = list(map(get_machine, cluster.nodes))
+        topologies = [machine.catalog.view.topology for machine in machines]
+        return len({(each.state.catalog, each.catalog.epoch) for each in machines}) == 1 and all(
+            len(each.nodes) == len(machines) and each.slots.bit_count() == SLOTS
+            for each in topologies
+        )
+
+    await cluster.wait_until(is_complete)
+
+
+def test_a_master_that_is_cut_off_from_the_other_shards_keeps_serving() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        master = cluster.first[0]
+        await await_catalog(cluster)
+        cluster.platform.isolate(master.host, [n.host for n in cluster.second], from_clients=False)
+        for node in (master, cluster.second[0]):
+            await cluster.call(node, "PUBLISH", "news", "so that the links are in use")
+        await trio.sleep(6)
+        assert await cluster.write(master)
+        await cluster.call(cluster.second[0], "SET", OTHER_KEY, 1)
+        assert not any(n.failed for each in cluster.nodes for n in get_machine(each).state.others())
+
+    run_scenario(scenario, "cluster-node-timeout 1000")
+
+
+@pytest.mark.parametrize("line", ["", SPARSE])
+def test_all_nodes_learn_of_a_failover_a_failure_and_a_recovery(line: str) -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        (master, replica), viewer = cluster.first, cluster.second[1]
+        await await_catalog(cluster)
+        await drop_links(cluster)
+        seen = find(viewer, master)
+        assert seen is not None
+        master.crash(power=False)
+        with trio.fail_after(1):
+            await cluster.wait_until(lambda: not seen.slot_count and is_recorded(replica))
+        assert get_machine(viewer).state.owners[SLOT] is find(viewer, replica)
+        with trio.fail_after(5):
+            await cluster.wait_until(lambda: seen.failed)
+        master.start()
+        with trio.fail_after(5):
+            await cluster.wait_until(lambda: not seen.failed and seen.is_replica)
+        await cluster.verify()
+
+    run_scenario(scenario, line)
+
+
+def test_without_sentinels_the_shards_serve_and_changes_are_refused() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        master, other = cluster.first[0], await cluster.identify(cluster.second[0])
+        await await_catalog(cluster)
+        cluster.sentinel.crash(power=False)
+        await trio.sleep(3)
+        for words in (
+            ("FORGET", other),
+            ("DELSLOTS", SLOT),
+            ("SETSLOT", SLOT, "MIGRATING", other),
+            ("MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", other),
+        ):
+            reply = await cluster.route(master, "CLUSTER", *words)
+            assert isinstance(reply, ErrorReply)
+            assert reply.text.startswith("TRYAGAIN The cluster cannot be changed")
+            assert await cluster.write(master)
+
+    run_scenario(scenario)
+
+
+def test_a_slot_changes_its_owner_everywhere_by_one_command_each() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        await await_catalog(cluster)
+
+        def is_owner(node: Process | None) -> bool:
+            return all(
+                get_machine(each).state.owners[1] is (node and find(each, node))
+                for each in cluster.nodes
+            )
+
+        await cluster.call(cluster.first[0], "CLUSTER", "DELSLOTS", 1)
+        await cluster.wait_until(partial(is_owner, None))
+        await cluster.call(cluster.second[0], "CLUSTER", "ADDSLOTS", 1)
+        cluster.second[0].crash(power=False)
+        await cluster.wait_until(partial(is_recorded, cluster.second[1]))
+        cluster.repair()
+        await cluster.settle()
+        assert is_owner(cluster.second[1])
+
+    run_scenario(scenario)
+
+
+def test_a_forgotten_node_stays_out_until_it_is_met_again() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        removed, viewer = cluster.second[1], cluster.first[1]
+        await await_catalog(cluster)
+        name = await cluster.identify(removed)
+        viewer.crash(power=False)
+        await cluster.call(cluster.first[0], "CLUSTER", "FORGET", name)
+        viewer.start()
+        await trio.sleep(IDLE_POLL_MS / 1000 + 2)
+        assert [node for node in cluster.nodes if find(node, removed)] == [removed]
+        await cluster.meet(cluster.first[0], removed)
+        await await_catalog(cluster)
+        await cluster.verify()
+
+    run_scenario(scenario, "cluster-blacklist-ttl 1")
+
+
+def test_a_lost_catalog_is_founded_again_from_the_shards_logs() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        await cluster.move(cluster.second, key_by_key=False)
+        await await_catalog(cluster)
+        old = get_machine(cluster.first[0]).state.catalog
+        sentinel = cluster.sentinel
+        sentinel.crash(power=False)
+        files, folder = sentinel.open_disk()
+        files.remove(f"{folder}/{CONFIG_FILE}")
+        entry = f"{cluster.first[0].host} {cluster.platform.port}"
+        extend_config(sentinel, [f"sentinel monitor-cluster shop {entry} 1"])
+        sentinel.start()
+        await trio.sleep(6)
+        for master, _ in cluster.shards:
+            await cluster.order(master, "FAILOVER", "ACCEPT-LOSS")
+        await cluster.wait_until(lambda: get_machine(cluster.first[0]).state.catalog != old)
+        await await_catalog(cluster)
+        await cluster.verify()
+        assert cluster.find_home() is cluster.second
+
+    run_scenario(scenario)
+
+
+# Large clusters.
+
+
+async def drop_links(cluster: TwoShards) -> None:
+    """Close the links that the formation has left between the shards."""
+    await trio.sleep(1)
+    for node in cluster.nodes:
+        machine = get_machine(node)
+        for other in machine.state.others():
+            if other.shard != machine.myself.shard:
+                machine.drop_link(other.link)
+                machine.drop_link(other.inbound)
+    await trio.sleep(1)
+
+
+def test_the_shards_of_a_large_cluster_need_no_links_to_each_other() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        await await_catalog(cluster)
+        await drop_links(cluster)
+        await trio.sleep(10)
+        for node in cluster.nodes:
+            machine = get_machine(node)
+            linked = [other.shard for other in machine.state.others() if other.link]
+            assert linked == [machine.myself.shard]
+            assert b"disconnected" not in await cluster.call(node, "CLUSTER", "NODES")
+        await cluster.move(cluster.second, key_by_key=False)
+        await cluster.verify()
+
+    run_scenario(scenario, SPARSE)
+
+
+def test_a_subscriber_gets_the_first_message_from_a_node_without_a_link() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        await await_catalog(cluster)
+        await drop_links(cluster)
+        address = Address(cluster.second[1].host, cluster.platform.port)
+        with closing(
+            AsyncConnection(cluster.platform.connector, address, Credentials(), 1)
+        ) as subscriber:
+            await subscriber.call("SUBSCRIBE", "news")
+            await cluster.call(cluster.first[0], "PUBLISH", "news", STILL_KEYS[0])
+            assert await subscriber.read() == [b"message", b"news", STILL_KEYS[0]]
+
+    run_scenario(scenario, SPARSE)
