@@ -1,0 +1,1 @@
+"""Specifications of the protocols in Promela, which the model checker spin verifies."""
