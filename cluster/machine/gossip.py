@@ -9,8 +9,8 @@ handshake, and the answer to a handshake that it has begun. Nor does it learn fr
 carry its own name.
 
 Nodes that the sentinels' catalog lists (:mod:`.catalog`) need none of that from each other. They
-ping only the nodes of their own shard, and those to which they have sent a
-message. So a node's idle traffic does not grow with the cluster.
+ping only the nodes of their own shard, and those to which they have sent a message. So a node's
+idle traffic does not grow with the cluster.
 
 (``clusterProcessPacket``, ``clusterSendPing``, ``clusterProcessGossipSection`` in cluster.c.)
 """
@@ -81,6 +81,7 @@ class GossipProtocol:
         self._machine = machine
         self._state = machine.state
         self._settings = machine.settings
+        self.is_reached = False  # another node has pinged this one since its start
         self._sampled_at = 0  # when a quiet node was last pinged at random
         self._fallback_second = 0  # the second in which `_fallback_pings` were sent
         self._fallback_pings = 0
@@ -529,14 +530,17 @@ class GossipProtocol:
         """Learn this node's address from an inbound link.
 
         A known address changes only on a MEET, or if another node now has it. (Redis keeps the
-        address in the latter case, and redirects its own clients to the other node.)
+        address in the latter case, and redirects its own clients to the other node.) The catalog
+        takes a node's own word, so with synchronous replication it also changes after a start.
         """
         myself = self._machine.myself
+        is_first = not self.is_reached and link.inbound and self._machine.catalog.is_enabled
+        self.is_reached |= link.inbound
         if self._settings.announce_ip or not link.local or myself.ip == link.local:
             return
         others = (node for node in self._state.others() if not node.in_handshake)
         is_taken = any(node.address == myself.address for node in others)
-        if kind == message.MEET or not myself.ip or is_taken:
+        if kind == message.MEET or not myself.ip or is_taken or is_first:
             myself.ip = link.local
             self._machine.log("warning", f"IP address for this node updated to {myself.ip}")
             self._machine.save()

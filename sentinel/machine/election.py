@@ -74,7 +74,9 @@ class LeaderElection:
         """
         machine = self._machine
         machine.learn_epoch(master, epoch)
-        if master.leader_epoch >= epoch or self._state.current_epoch > epoch:
+        # The elections of shards that fail together must not void each other.
+        is_exempt = master.cluster is not None and has_in_sync_set(master)
+        if master.leader_epoch >= epoch or (self._state.current_epoch > epoch and not is_exempt):
             return
         master.leader = run_id
         master.leader_epoch = epoch

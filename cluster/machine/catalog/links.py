@@ -6,6 +6,7 @@ cluster of more than `cluster-mesh-limit` nodes, a node opens a link only
 
 - to the nodes of its own shard, and of a shard with which it exchanges slots;
 - to a node that has opened one to it;
+- to any node until one has linked back, which tells it its own address;
 - to all nodes, while its clients are subscribed to anything, or while it publishes the routers'
   addresses.
 
@@ -60,6 +61,8 @@ class LinkPolicy:
         ]
         peers = [*map(state.find, names), *state.migrating.values(), *state.importing.values()]
         peers += [machine.myself, machine.myself.master, machine.shard.next_master]
+        if not machine.gossip.is_reached and (others := state.others()):
+            peers.append(machine.random.choice(others))
         self._shards = {node.shard for node in peers if node is not None}
 
     def is_unneeded(self, node: ClusterNode) -> bool:
