@@ -33,7 +33,7 @@ from sentrio.sentinel.machine.in_sync import (
     is_async,
     is_current_master,
 )
-from sentrio.sentinel.machine.selection import select_replica
+from sentrio.sentinel.machine.selection import may_have_candidate
 from sentrio.sentinel.machine.state import (
     FAILOVER_IN_PROGRESS,
     S_DOWN,
@@ -69,7 +69,7 @@ class RecordFollower:
         if master is None:
             return True
         link = master.link
-        has_candidate = select_replica(master, machine.timings, machine.now) is not None
+        has_candidate = may_have_candidate(master, machine.timings, machine.now)
         proposal = request.proposal
         if has_candidate and proposal is not None and len(proposal.members) == 1:
             self._probe_again(master, proposal.epoch)

@@ -178,11 +178,15 @@ def test_a_master_that_is_killed_while_executing_is_replaced_without_waiting() -
     assert measure_detection(stage) <= 10
 
 
+@pytest.mark.parametrize("has_just_joined", [False, True])
 @pytest.mark.parametrize("is_reachable", [True, False])
 def test_the_last_replica_is_removed_only_after_a_reply_on_a_new_connection(
-    is_reachable: bool,
+    is_reachable: bool, has_just_joined: bool
 ) -> None:
     stage = SyncStage(1001)
+    if has_just_joined:
+        stage.set_replica(1001, epoch=1, is_member=False)
+        stage.run(11_000)
     record = stage.master.record
     assert record is not None
     alone = replace(record, epoch=3, members=record.members[:1])
