@@ -21,6 +21,7 @@ import sys
 import threading
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.config.logins import find_login
 from sentrio.node.server.tls import DIRECTIVES as TLS_DIRECTIVES
 from sentrio.node.system.files import explain
 
@@ -55,7 +56,7 @@ class StallReports:
             "limit_ms": limit_ms,
             "thread": f"/proc/{os.getpid()}/task/{threading.get_native_id()}",
             "sentinels": config.values("sync-sentinels"),
-            "credentials": [config.text("sync-sentinel-user"), config.text("sync-sentinel-pass")],
+            "credentials": find_login(config, "sync-sentinel-user", "sync-sentinel-pass"),
             "source": config.text("bind-source-addr"),
             "tls": server.tls.describe_client() if config.boolean("tls-replication") else None,
         }
