@@ -13,6 +13,10 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from sentrio.node.engine.command import Command
 
+NEEDS_CLUSTER_SECRET: Final = (
+    b"NOPERM %b is reserved for operators. Log in with the cluster secret as the password."
+)
+
 # The administrative commands and containers that remain subject to the ACL alone. The handlers of
 # CONFIG GET, CONFIG SET, CLIENT KILL and CLIENT UNBLOCK restrict their arguments.
 UNRESERVED: Final = frozenset(

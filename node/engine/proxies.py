@@ -49,6 +49,9 @@ TICKET: Final = b"DEFERRED "
 UNKNOWN_TICKET: Final = Error(b"TRYAGAIN The ticket of the slow read has expired")
 CROWDED: Final = Error(b"TRYAGAIN All children for slow reads are busy")
 CANCELLED: Final = Error(refusals.SLOW_READ_CANCELLED)
+HELLO_IS_RESERVED: Final = (
+    b"NOPERM Only sentinels may publish to __sentinel__:hello. Use another channel."
+)
 
 # With this timeout, a proxy's blocking command ends at once if it finds nothing. So the proxy can
 # try it on a shared connection.
@@ -84,7 +87,7 @@ def check_hello(session: Session) -> None:
     if serves_router(session) or not session.engine.users.may_be_sentinel(
         session.caller or session
     ):
-        raise ReplyError(refusals.HELLO_IS_RESERVED)
+        raise ReplyError(HELLO_IS_RESERVED)
 
 
 def is_internal(session: Session) -> bool:

@@ -34,13 +34,6 @@ REPLY_OVER_NODE_LIMIT: Final = (
 REPLY_TOO_LARGE_FOR_SCRIPT: Final = (
     b"NOREPLY The command was executed, but its reply is too large for a script"
 )
-# These two are denials like those of the ACL, so they have its word.
-NEEDS_CLUSTER_SECRET: Final = (
-    b"NOPERM %b is reserved for operators. Log in with the cluster secret as the password."
-)
-HELLO_IS_RESERVED: Final = (
-    b"NOPERM Only sentinels may publish to __sentinel__:hello. Use another channel."
-)
 SERVER_EXITS: Final = b"NOREPLY The server exits."
 NO_SCRIPT_DEBUGGER: Final = b"REFUSED SCRIPT DEBUG is not supported: use redis.log() in the script"
 SLOW_READ_CANCELLED: Final = (

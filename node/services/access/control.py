@@ -10,10 +10,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from sentrio.node.acl.control import is_reserved
+from sentrio.node.acl.control import NEEDS_CLUSTER_SECRET, is_reserved
 from sentrio.node.engine.arguments import REDACTED
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
-from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import Reply, ReplyError
 
 if TYPE_CHECKING:
@@ -38,7 +37,7 @@ class ControlProtection(Component):
         if self.engine.users.is_application(ctx):
             if name == b"migrate":
                 argv[6:] = [REDACTED] * len(argv[6:])  # its handler would hide the password
-            raise ReplyError(refusals.NEEDS_CLUSTER_SECRET % (b"The command '%b'" % name))
+            raise ReplyError(NEEDS_CLUSTER_SECRET % (b"The command '%b'" % name))
         return handler(ctx, argv)
 
     def idle_time(self) -> float:

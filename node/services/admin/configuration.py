@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.acl.control import NEEDS_CLUSTER_SECRET
 from sentrio.node.config import LoadingError, SetError
 from sentrio.node.config.directives import ENCODINGS, MEMORY, MONITORING
 from sentrio.node.config.rewriting import rewrite_file
@@ -14,7 +15,7 @@ from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
-from sentrio.node.protocol import pattern, refusals
+from sentrio.node.protocol import pattern
 from sentrio.node.protocol.resp import OK, Encoded, Map, Reply, ReplyError, Status, encode
 from sentrio.node.system.files import explain
 
@@ -129,7 +130,7 @@ class Configuration(Component):
             for directive in (config.find(name) for name, _ in pairs):
                 if directive is not None and directive.name not in APPLICATION_DIRECTIVES:
                     subject = b"The directive '%b'" % directive.name.encode()
-                    raise ReplyError(refusals.NEEDS_CLUSTER_SECRET % subject)
+                    raise ReplyError(NEEDS_CLUSTER_SECRET % subject)
         try:
             config.set(pairs, local=ctx.socket.is_local, loading=self._server.loading)
         except LoadingError as error:
