@@ -189,14 +189,14 @@ def test_a_master_that_is_cut_off_is_replaced(run: Run) -> None:
     assert CHAIN not in run.rules
 
 
-def test_a_master_whose_disk_is_full_refuses_writes(run: Run) -> None:
+def test_a_master_whose_disk_is_full_hands_its_role_over(run: Run) -> None:
     if run.obstacle:
         pytest.skip(run.obstacle)
     (full,) = run.faults(FULL)
-    assert has_outage(run, full["places"][0]["shard"], full)
     port = full["who"][0].rpartition(":")[2]
     # The log line reports a short write or an error.
     assert "writing to the AOF file" in run.logs[port]
+    assert "This master hands its role over" in run.logs[port]
 
 
 def test_a_folder_without_a_cluster(tmp_path: Path) -> None:

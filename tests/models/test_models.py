@@ -18,7 +18,9 @@ BUG: Final = re.compile(r"^ \*   ([A-Z_]+) ", re.MULTILINE)
 
 pytestmark = [
     pytest.mark.long,
-    pytest.mark.skipif(not shutil.which("spin"), reason="needs spin (Debian: apt-get install spin)"),
+    pytest.mark.skipif(
+        not shutil.which("spin"), reason="needs spin (Debian: apt-get install spin)"
+    ),
 ]
 
 

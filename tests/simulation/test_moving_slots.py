@@ -295,8 +295,12 @@ def test_a_watch_fails_if_its_missing_key_may_be_created_elsewhere(event: str) -
             if event == "open":
                 await open_slot(cluster)
             elif event == "taken":  # and the source does not know it yet
-                lose = partial(scene.simulation.lose, target.host, source.host)
-                taken = cluster.when(target, partial(owns_slot, target), lose)
+
+                def isolate_source() -> None:
+                    for reporter in (target, cluster.sentinel):
+                        scene.simulation.lose(reporter.host, source.host)
+
+                taken = cluster.when(target, partial(owns_slot, target), isolate_source)
                 scene.simulation.lose(cluster.second[1].host, source.host)
                 await begin_move(cluster)
                 await taken.wait()

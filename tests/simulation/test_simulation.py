@@ -178,7 +178,7 @@ def run_until_broken(world: str) -> None:
         ("replication", Failover, "_check", _hand_over_at_once),
         ("sentinel", LeaderElection, "vote", _vote_for_all),
         ("sentinel", selection, "_rank", _rank_by_id),
-        ("moves", SlotMoves, "_apply_pauses", _pause_nothing),
+        ("moves", SlotMoves, "apply_pauses", _pause_nothing),
         ("moves", StoringPeer, "is_empty", _mix_old_keys),
         ("guarded", ClusterPromotion, "_find_blocking_slots", _block_nothing),
     ],
