@@ -63,6 +63,8 @@ class AntiEntropy:
         self.policy = LinkPolicy()
         self._machine = machine
         self._summarized: WeakKeyDictionary[ClusterLink, int] = WeakKeyDictionary()
+        # The confirmed pushes that wait for a link to open.
+        self._queued: WeakKeyDictionary[ClusterLink, list[list[SharedEntry]]] = WeakKeyDictionary()
 
     def publish(self, entries: Sequence[SharedEntry], is_confirmed: bool = False) -> set[str]:
         """Store and send this node's changes. Return the names of the nodes that should answer."""
@@ -76,13 +78,35 @@ class AntiEntropy:
         ]
         packet = self._make_packet(CONFIRMED_PUSH if is_confirmed else PUSH, stored)
         self._machine.multicast(packet, peers)
-        return {node.name for node in peers if _is_reachable(node)}
+        reached = {node.name for node in peers if _is_reachable(node)}
+        return reached | self._queue_for_new_links(stored) if is_confirmed else reached
+
+    def _queue_for_new_links(self, entries: list[SharedEntry]) -> set[str]:
+        """In a cluster without a full mesh, link to the other nodes. Return their names."""
+        machine = self._machine
+        links = machine.catalog.links
+        if not links.is_sparse:
+            return set()
+        links.become_hub(machine.now)
+        names = set()
+        for node in machine.state.others():
+            link = node.link
+            if (
+                link is not None
+                and not node.failed
+                and not (link.open and self.policy.trusts(link))
+            ):
+                self._queued.setdefault(link, []).append(entries)
+                names.add(node.name)
+        return names
 
     def compare(self, link: ClusterLink, digest: int) -> None:
         """Handle the digest in a ping of another node."""
         now = self._machine.now
         if not self.policy.trusts(link):
             return
+        for entries in self._queued.pop(link, ()):
+            self._send(link, CONFIRMED_PUSH, entries)
         if digest == self.table.digest:
             self._report_caught_up()
         elif (

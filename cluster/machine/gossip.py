@@ -121,7 +121,7 @@ class GossipProtocol:
                 elif machine.catalog.links.is_unneeded(node):
                     node.ping_sent = 0
                     node.flags &= ~PFAIL
-                elif self._is_dial_due(node):
+                elif self._is_dial_due(node) or (is_urgent and not node.failed):
                     peers.append(node)
         peers.sort(
             key=lambda node: (node.dialed_at, node.name < self._state.myself.name, node.name)

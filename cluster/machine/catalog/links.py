@@ -7,8 +7,8 @@ cluster of more than `cluster-mesh-limit` nodes, a node opens a link only
 - to the nodes of its own shard, and of a shard with which it exchanges slots;
 - to a node that has opened one to it;
 - to any node until one has linked back, which tells it its own address;
-- to all nodes, while its clients are subscribed to anything, or while it publishes the routers'
-  addresses.
+- to all nodes, while its clients are subscribed to anything, while it publishes the routers'
+  addresses, and for a change of users that all nodes must confirm.
 
 A node thus has a link to every node that may want its published messages.
 """
