@@ -11,6 +11,7 @@ from typing import Final
 
 import pytest
 
+from sentrio.node.replication.sync.machine import invariants
 from sentrio.node.replication.sync.machine import machine as machine_module
 from sentrio.node.replication.sync.machine.acceptor import Acceptor
 from sentrio.node.replication.sync.machine.in_sync_set import InSyncSet
@@ -175,5 +176,24 @@ def test_a_broken_protocol_is_caught(
     monkeypatch: pytest.MonkeyPatch, sabotage: Sabotage, faults: list[str], violation: str
 ) -> None:
     sabotage(monkeypatch)
+    # The machine's own assertions would stop it before the damage is done.
+    monkeypatch.setattr(invariants, "check_state", lambda machine: None)
+    monkeypatch.setattr(invariants, "check_proposal", lambda machine, record: None)
     with pytest.raises(Broken, match=violation):
+        run_until_broken(faults)
+
+
+@pytest.mark.parametrize(
+    ("sabotage", "faults", "assertion"),
+    [
+        (keep_acknowledging, ["partition"], "a candidate acknowledges a master"),
+        (shrink_before_recording, ["isolate"], "a master does not wait for a member"),
+        (propose_before_waiting, ["partition"], "a member lacks a committed write"),
+    ],
+)
+def test_a_broken_node_stops_itself(
+    monkeypatch: pytest.MonkeyPatch, sabotage: Sabotage, faults: list[str], assertion: str
+) -> None:
+    sabotage(monkeypatch)
+    with pytest.raises(AssertionError, match=assertion):
         run_until_broken(faults)

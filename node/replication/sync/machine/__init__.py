@@ -22,5 +22,6 @@ Reads are linearizable by one more rule:
 6. A master replies only if all members had granted it a lease when it executed the request, or
    grant one afterwards. A promoted replica replies only when its own last grant has expired.
 
-The design is that of PacificA (Lin et al., MSR-TR-2008-25) and of Kafka's in-sync replicas.
+:mod:`.invariants` asserts what one node can see of these rules. The design is that of PacificA
+(Lin et al., MSR-TR-2008-25) and of Kafka's in-sync replicas.
 """

@@ -17,6 +17,7 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Final, Protocol
 
+from sentrio.node.replication.sync.machine import invariants
 from sentrio.node.replication.sync.machine.commit import GRANT_MS
 from sentrio.node.replication.sync.machine.in_sync_set import InSyncSet
 from sentrio.node.replication.sync.machine.messages import Report, VoteRequest, VoteResponse
@@ -523,8 +524,10 @@ class SyncMachine:
             self._driver.log("warning", f"Recovery of {record.shard}: {record.loss}")
 
     def _continue(self, in_sync: InSyncSet, record: Record) -> None:
-        if record.master_epoch == in_sync.record.master_epoch:
-            has_new_voters = record.voters != in_sync.record.voters
+        # Two nodes can be promoted in one epoch if an operator has overridden the voters.
+        old = in_sync.record
+        if (record.master_epoch, record.master) == (old.master_epoch, old.master):
+            has_new_voters = record.voters != old.voters
             in_sync.adopt(record)
             text = f"In sync since epoch {record.epoch}: {record.describe()}"
             if has_new_voters:
@@ -555,6 +558,7 @@ class SyncMachine:
             self._driver.log("warning", f"The promotion has failed: {self.explain_failure(now)}")
         proposer.is_forced |= self.request is not None and self.request.accepts_loss
         is_new = proposer.advance(self._plan(), self._prepare, now)
+        invariants.check_state(self)
         interval = self._poll_interval()
         if interval and self.shard and (is_new or now - self._polled_at >= interval):
             self._polled_at = now
@@ -715,6 +719,7 @@ class SyncMachine:
 
     def _prepare(self, record: Record) -> bool:
         """Do what must precede the proposal of a record. Return False if that is impossible."""
+        invariants.check_proposal(self, record)
         if record.is_promotion and record.members:
             self._fence()
         if len(record.members) == 1 and self.settings.has_aof:

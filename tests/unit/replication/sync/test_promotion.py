@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from tests.unit.replication.sync.scenario import SENTINELS, Scenario
 
 
@@ -125,3 +127,13 @@ def test_a_request_outlives_the_nodes_last_proposal_as_the_master() -> None:
     shard["a"].promote()
     assert shard.run(0.5) == ["record a", "record a"]
     assert shard["a"].is_open
+
+
+def test_a_master_yields_to_another_that_was_forced_into_the_same_epoch() -> None:
+    shard = Scenario.start_in_sync("ab")
+    machine = shard["a"].machine
+    assert machine.record is not None
+    forced = replace(machine.record, epoch=9, members=(shard["b"].machine.member,))
+    shard["a"].save = lambda: None  # type: ignore[method-assign]  # the checker would object
+    machine.learn(forced, shard["a"].now())
+    assert machine.in_sync is None
