@@ -57,6 +57,8 @@ class CatalogFollower:
         self._responses: dict[str, tuple[CatalogResponse, int]] = {}
         self._lagging: dict[str, int] = {}  # by address: the epoch of a sentinel that is behind
         self._is_unannounced = False  # this node has seen the decision on its epoch first
+        self._reached_voters: tuple[str, ...] = ()  # the last ones of which a majority has answered
+        self._known_voters: set[str] = set()  # those of all epochs that this node has seen
         self._polled_at = 0
         self._fetched_at = 0
         self._announced_epoch = 0  # that another node has, until ``_announced_until``
@@ -78,8 +80,10 @@ class CatalogFollower:
         elif self._lagging.get(sentinel) != response.vote.epoch:
             self._lagging[sentinel] = response.vote.epoch
             self._request(sentinel)
+        self._known_voters.update(catalog.voters)
         if self.has_quorum(self.unanswered_since):
             self.unanswered_since = 0
+            self._reached_voters = catalog.voters
         if self._is_unannounced and 2 * len(self._lagging) < len(self.sentinels):
             self._is_unannounced = False
             self.must_announce = True
@@ -184,10 +188,16 @@ class CatalogFollower:
         return list({each.node: each for r in responses for each in r.reports}.values())
 
     def is_lost(self, now: int) -> bool:
-        """Return whether all configured sentinels have answered, and are no majority of voters."""
+        """Return whether all configured sentinels have answered, and the voters are gone.
+
+        They are not gone if they have changed, and this node has yet to be configured with them.
+        """
         since = now - RESPONSE_VALIDITY_MS
-        answering = [name for name, (_, at) in self._responses.items() if at >= since]
-        return set(answering) >= set(self.sentinels) and not self.has_quorum(since)
+        answers = {name: each.voter for name, (each, at) in self._responses.items() if at >= since}
+        if not answers.keys() >= set(self.sentinels) or self.has_quorum(since):
+            return False
+        known = [name for name in self.sentinels if answers[name] in self._known_voters]
+        return self._reached_voters == self.catalog.voters or 2 * len(known) <= len(self.sentinels)
 
     def _list_voters(self, since: int) -> dict[str, CatalogResponse]:
         voters = self.catalog.voters

@@ -19,6 +19,7 @@ from sentrio.node.replication.sync.catalog.topology import (
     TopologyDraft,
 )
 from sentrio.node.replication.sync.machine.codec import decode, encode
+from sentrio.node.replication.sync.machine.messages import Vote
 
 VOTERS: Final = ("s1", "s2", "s3")
 A, B = "a" * 40, "b" * 40
@@ -136,3 +137,32 @@ def test_concurrent_changes_each_take_effect_once(seed: int) -> None:
         quorum.step()
         assert quorum.now < 120_000
     assert quorum.history[6] == {"counter": "6"} | dict.fromkeys(quorum.followers, "")
+
+
+@pytest.mark.parametrize(
+    ("first", "answering", "is_lost"),
+    [
+        pytest.param(VOTERS, ("s1", "new2", "new3"), True, id="two have lost their state"),
+        pytest.param(VOTERS, ("s1",), True, id="an operator has given up on two"),
+        pytest.param(("s1",), ("s1",), False, id="two were added elsewhere"),
+        pytest.param(("s1", "s4", "s5"), ("s1", "s4", "s5"), False, id="two were replaced"),
+    ],
+)
+def test_a_catalog_is_lost_only_with_its_voters(
+    first: tuple[str, ...], answering: tuple[str, ...], is_lost: bool
+) -> None:
+    follower = CatalogFollower("id", "node", lambda *_: None, Random(1))
+    source = Catalog()
+
+    def answer(sentinels: tuple[str, ...], now: int) -> None:
+        follower.sentinels = sentinels
+        follower.advance(None, 1000, now)
+        for name in sentinels:
+            vote = Vote(source.describe(follower.catalog.epoch))
+            follower.receive(name, CatalogResponse("id", name, vote), now)
+
+    source.apply(source.draft({}, first))
+    answer(first, 1_000)
+    source.apply(source.draft({}, VOTERS))
+    answer(answering, 10_000)
+    assert follower.is_lost(10_000) == is_lost
