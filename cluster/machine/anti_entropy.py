@@ -71,11 +71,7 @@ class AntiEntropy:
         stored = [entry for entry in entries if self.table.merge(entry)]
         if not stored:
             return set()
-        peers = [
-            node
-            for node in self._machine.state.others()
-            if node.flags & ADDRESSES and node.link is not None and self.policy.trusts(node.link)
-        ]
+        peers = self._list_trusted()
         packet = self._make_packet(CONFIRMED_PUSH if is_confirmed else PUSH, stored)
         self._machine.multicast(packet, peers)
         reached = {node.name for node in peers if _is_reachable(node)}
@@ -132,10 +128,11 @@ class AntiEntropy:
                 acknowledge(sender.name, entries[0].version)
         elif kind in (PUSH, CONFIRMED_PUSH, PARTIAL_REPAIR, REPAIR):
             stored = [entry for entry in entries if self.table.merge(entry)]
-            for notify in self.on_entries if stored else ():
-                notify(stored)
+            # This comes first, because a new password among the entries ends the trust in links.
             if stored and self._machine.catalog.links.is_hub:
                 self._relay(stored, sender)
+            for notify in self.on_entries if stored else ():
+                notify(stored)
             if kind == CONFIRMED_PUSH:
                 self._send(link, ACKNOWLEDGEMENT, _strip(entries[-1:]))
             elif kind == PARTIAL_REPAIR and stored:
@@ -145,12 +142,15 @@ class AntiEntropy:
 
     def _relay(self, entries: list[SharedEntry], sender: ClusterNode) -> None:
         """Pass entries on, since their sender may have no links to the other nodes."""
-        others = self._machine.state.others()
-        packet = self._make_packet(PUSH, entries)
-        if packet.message:
-            self._machine.multicast(
-                packet, [n for n in others if n.flags & ADDRESSES and n is not sender]
-            )
+        peers = [node for node in self._list_trusted() if node is not sender]
+        self._machine.multicast(self._make_packet(PUSH, entries), peers)
+
+    def _list_trusted(self) -> list[ClusterNode]:
+        return [
+            node
+            for node in self._machine.state.others()
+            if node.flags & ADDRESSES and node.link is not None and self.policy.trusts(node.link)
+        ]
 
     def _report_caught_up(self) -> None:
         for notify in self.on_caught_up:

@@ -98,6 +98,11 @@ class Election:
         if machine.driver.has_diverged():
             self._log_cant_failover(DIVERGED)
             return
+        if manual and machine.catalog.view.is_exclusive and machine.shard.is_active:
+            # The sentinels decide on the promotion, and this node may have no links to voters.
+            if machine.driver.may_take_over(machine.manual_failover.is_planned):
+                machine.ownership.force_take_over(now)
+            return
         if not manual and self._is_too_old():
             self._log_cant_failover(TOO_OLD)
             return

@@ -61,6 +61,7 @@ TLS_CONNECT_TIMEOUT_MS: Final = 10_000
 # The shortest time between two attempts to connect to a remote peer that seems to be down. A node
 # that restarts connects to the others, which then connect back at once.
 MIN_REDIAL_INTERVAL_MS: Final = 1_000
+HUB_REDIAL_INTERVAL_MS: Final = 250
 # How many silent remote peers are pinged per second while the catalog is not in force. If overload
 # has silenced the sentinels, pings to all nodes would make it worse.
 MAX_FALLBACK_PINGS: Final = 5
@@ -133,6 +134,9 @@ class GossipProtocol:
         machine = self._machine
         if node.inbound is not None:
             return True
+        if machine.catalog.links.is_hub:
+            # A node that restarts does not know the hubs, and their subscribers miss its messages.
+            return machine.now - node.dialed_at >= HUB_REDIAL_INTERVAL_MS
         down_for = node.dialed_at - (node.ping_sent or node.dialed_at)
         interval = max(MIN_REDIAL_INTERVAL_MS, min(down_for, self._settings.node_timeout))
         return machine.now - node.dialed_at >= interval

@@ -235,3 +235,52 @@ def test_a_routers_change_of_a_user_is_confirmed_by_nodes_without_a_link() -> No
             assert all(table.find(USER, b"app") for table in tables)
 
     run_scenario(scenario, SPARSE)
+
+
+@pytest.mark.parametrize("options", [(), ("FORCE",)])
+def test_a_manual_failover_needs_no_link_to_other_shards(options: tuple[str, ...]) -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        replica = cluster.first[1]
+        await await_catalog(cluster)
+        await drop_links(cluster)
+        await cluster.call(replica, "CLUSTER", "FAILOVER", *options)
+        with trio.fail_after(1):
+            await cluster.wait_until(partial(is_recorded, replica))
+        await cluster.verify()
+
+    run_scenario(scenario, SPARSE)
+
+
+def test_a_hub_does_not_back_off_from_a_node_that_may_restart() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        hub, publisher = cluster.second[1], cluster.first[1]
+        await await_catalog(cluster)
+        address = Address(hub.host, cluster.platform.port)
+        with closing(
+            AsyncConnection(cluster.platform.connector, address, Credentials(), 1)
+        ) as subscriber:
+            await subscriber.call("SUBSCRIBE", "news")
+            seen = find(hub, publisher)
+            assert seen is not None
+            publisher.crash(power=False)
+            await trio.sleep(10)
+            attempts = set()
+            for _ in range(50):
+                attempts.add(seen.dialed_at)
+                await trio.sleep(0.1)
+            assert len(attempts) > 4
+
+    run_scenario(scenario, SPARSE)
+
+
+def test_a_node_without_sentinels_and_links_learns_of_a_failover_elsewhere() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        (master, replica), viewer = cluster.first, cluster.second[1]
+        await await_catalog(cluster)
+        await drop_links(cluster)
+        cluster.platform.isolate(viewer.host, [cluster.sentinel.host], from_clients=False)
+        master.crash(power=False)
+        owners = get_machine(viewer).state.owners
+        await cluster.wait_until(lambda: owners[SLOT] is find(viewer, replica))
+
+    run_scenario(scenario, SPARSE)

@@ -8,7 +8,8 @@ cluster of more than `cluster-mesh-limit` nodes, a node opens a link only
 - to a node that has opened one to it;
 - to any node until one has linked back, which tells it its own address;
 - to all nodes, while its clients are subscribed to anything, while it publishes the routers'
-  addresses, and for a change of users that all nodes must confirm.
+  addresses, for a change of users that all nodes must confirm, and while it is cut off from the
+  sentinels.
 
 A node thus has a link to every node that may want its published messages.
 """
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 
 HUB_TIMEOUT_MS: Final = 60_000  # for how long a node keeps links to all after it last needed them
 LINK_TIMEOUT_MS: Final = 2_000  # for the other nodes to link back to a new hub
+MAX_SILENCE_MS: Final = 10_000  # of the sentinels; long, since linking adds to a machine's overload
 
 
 class LinkPolicy:
@@ -54,7 +56,7 @@ class LinkPolicy:
         )
         if not self.is_sparse:
             return
-        if machine.announcer.has_subscribers:
+        if machine.announcer.has_subscribers or self._depends_on_gossip():
             self._hub_until = machine.now + HUB_TIMEOUT_MS
         names = [
             name for move in machine.slot_moves.active() for name in (move.source, move.target)
@@ -64,6 +66,12 @@ class LinkPolicy:
         if not machine.gossip.is_reached and (others := state.others()):
             peers.append(machine.random.choice(others))
         self._shards = {node.shard for node in peers if node is not None}
+
+    def _depends_on_gossip(self) -> bool:
+        """Return whether the catalog has moved on, and the sentinels have long been silent."""
+        catalog = self._machine.catalog
+        since = 0 if catalog.follower is None else catalog.follower.unanswered_since
+        return catalog.view.is_outdated and 0 < since < self._machine.now - MAX_SILENCE_MS
 
     def is_unneeded(self, node: ClusterNode) -> bool:
         """Return whether this node opens no link to another one."""

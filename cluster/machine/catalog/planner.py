@@ -71,7 +71,12 @@ class CatalogPlanner:
         """
         shard = self._machine.shard
         topology = self._view.topology
-        alive = [key for key, each in topology.shards.items() if each.master not in topology.failed]
+        # The sentinels do not monitor shards without slots, so those may be dead without a mark.
+        alive = [
+            key
+            for key, each in topology.shards.items()
+            if each.slots and each.master not in topology.failed
+        ]
         is_first = shard.is_registered and shard.driver.shard_id() == min(alive, default="")
         if is_first or not follower.catalog.epoch:
             return shard.driver.voters()
