@@ -54,12 +54,15 @@ def run(
         ours[size] = _measure(servers.ours, size, seconds, 0 if size == medium != SMALL else rounds)
         theirs[size] = _measure(servers.redis, size, seconds, 0)
     report_progress(f"{largest} shards")
-    most = _measure(servers.ours, largest, 0, 0)
+    try:
+        largest_start = _measure(servers.ours, largest, 0, 0).start_seconds
+    except subprocess.CalledProcessError:
+        largest_start = math.inf
     small, large = ours[SMALL], ours[shards]
     start = (large.start_seconds, theirs[shards].start_seconds)
     rows = [
         Measurement(f"start of {shards} shards", "s", *start, max_ratio(3)),
-        Measurement(f"start of {largest} shards", "s", most.start_seconds),
+        Measurement(f"start of {largest} shards", "s", largest_start),
     ]
     for size in (medium, shards):
         shares = (ours[size].nodes_share, theirs[size].nodes_share)
