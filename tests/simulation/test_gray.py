@@ -36,6 +36,10 @@ def test_the_shard_serves_again_in_time(fault: str, turn: int) -> None:
     run_gray(find_seed(fault, turn), None)
 
 
+def test_a_successors_last_acknowledgement_does_not_remove_it() -> None:
+    run_gray(9103, None)
+
+
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("fault", "part", "name", "complaint"),

@@ -38,11 +38,11 @@ class DiskHandover:
 
     def __init__(self, engine: Engine, feed: Feed, writer: AofWriter) -> None:
         self.is_active = False  # new requests for data must wait
+        self.successor: Replica | None = None  # to which the frame has been sent
         self._engine = engine
         self._feed = feed
         self._writer = writer
         self._began_at = -RETRY_MS
-        self._is_requested = False  # the frame has been sent
         self._attempts = 0  # of this master. Each asks another member.
         self._slow_at = -STALL_MEMORY_MS  # when an fsync was last found to be slow
 
@@ -67,7 +67,6 @@ class DiskHandover:
             return
         if self._list_successors(in_sync):
             self.is_active = True
-            self._is_requested = False
             self._began_at = now
             fault = "cannot be written" if has_failed else "has stalled"
             self._engine.log.warning(f"The disk {fault}. This master hands its role over.")
@@ -79,16 +78,18 @@ class DiskHandover:
             return
         if age >= HANDOVER_TIMEOUT_MS:
             self.is_active = False
+            self.successor = None
             self._engine.log.warning("No replica has taken over. This node stays the master.")
-        elif not self._is_requested and (not owes_replies or age >= DRAIN_TIMEOUT_MS):
+        elif self.successor is None and (not owes_replies or age >= DRAIN_TIMEOUT_MS):
             if successors := self._list_successors(in_sync):
-                successors[self._attempts % len(successors)].push(encode_frame(TAKEOVER, b""))
-                self._is_requested = True
+                self.successor = successors[self._attempts % len(successors)]
+                self.successor.push(encode_frame(TAKEOVER, b""))
                 self._attempts += 1
 
     def reset(self) -> None:
         """Forget any handover, because the node is no longer the master."""
         self.is_active = False
+        self.successor = None
         self._began_at = -RETRY_MS
         self._attempts = 0
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.protocol.resp import Reply, ReplyError, Status
 from sentrio.node.replication.replica import ONLINE, Replica
-from sentrio.node.replication.sync.frames import RECORD, encode_frame
+from sentrio.node.replication.sync.frames import LEASE, RECORD, encode_frame
 from sentrio.node.replication.sync.introduction import ASYNC, NOT_MASTER, STILL_MEMBER, Introduction
 from sentrio.node.replication.sync.machine.codec import decode, encode
 
@@ -99,6 +99,8 @@ class SyncMasterSide:
     def acknowledge(self, replica: Replica, argv: list[bytes]) -> None:
         """Process REPLCONF ACK of a replica that has a progress."""
         sync = self._sync
+        if replica is sync.handover.successor and argv[-2] != LEASE:
+            return  # it has become a candidate, and its removal would defeat the promotion
         if not sync.replies.acknowledge(replica, argv):
             now = sync.now()
             if now - self._reviewed_at >= MIN_REVIEW_INTERVAL_MS:
