@@ -101,8 +101,9 @@ class AntiEntropy:
         now = self._machine.now
         if not self.policy.trusts(link):
             return
-        for entries in self._queued.pop(link, ()):
-            self._send(link, CONFIRMED_PUSH, entries)
+        if link in self._queued:
+            for entries in self._queued.pop(link):
+                self._send(link, CONFIRMED_PUSH, entries)
         if digest == self.table.digest:
             self._report_caught_up()
         elif (
