@@ -60,7 +60,12 @@ def test_without_a_quorum(cluster: Cluster) -> None:
 @pytest.mark.parametrize("cluster", [False], indirect=True)
 def test_sentinels_are_found_from_a_node_that_they_do_not_monitor(cluster: Cluster) -> None:
     empty = cluster.add(node_command())
-    cluster.meet(empty)
+
+    def has_joined() -> bool:
+        cluster.meet(empty)  # a handshake that times out is not repeated
+        return len(empty.view().members()) == 3
+
+    wait_until(has_joined, "the new node", LIMIT)
     cluster.wait_for_members(3)
     wait_until(lambda: run(cluster, "status", entry=empty)[1]["healthy"], "the verdict", LIMIT)
 
