@@ -30,7 +30,7 @@ class Users:
         self.default = User(DEFAULT)
         self.default.allow_everything()
         self.named: dict[bytes, User] = {DEFAULT: self.default}
-        # Whoever logs in as the default user with `cluster-secret`. It is not among `named`, so no
+        # The user of clients that log in with `cluster-secret`. This user is not in `named`, so no
         # ACL command and no file can show it, change it or lock it out.
         self.operator = self.default.copy()
         self.set_secrets([])

@@ -17,7 +17,7 @@ class Decree(Protocol):
 
     @property
     def epoch(self) -> int:
-        """The number of the instance."""
+        """The number of the Paxos instance that decides on this value."""
 
     @property
     def voters(self) -> tuple[str, ...]:
