@@ -60,7 +60,8 @@ def load_both_ways(file: bytes, limits: Limits, step: int) -> list[object]:
         try:
             load(file, keyspace, "noeviction", alone=alone, step=step)
         except (RdbError, DatasetError) as error:
-            found.append((type(error), str(error)))
+            # The table inserts some records early, so it may meet another duplicate first.
+            found.append((type(error), str(error).partition("duplicated key")[0]))
             continue
         values = {}
         for key, (value, deadline, _) in describe(keyspace).items():
