@@ -14,14 +14,14 @@ from sentrio.cluster.mode.commands.coverage import CoverageCommand
 from sentrio.cluster.mode.commands.debugging import BusDebugging
 from sentrio.cluster.mode.commands.modules import ModuleCommands
 from sentrio.cluster.mode.commands.queries import ClusterQueries
+from sentrio.cluster.mode.commands.routers import RouterRegistry
+from sentrio.cluster.mode.commands.settings import SettingsCommand
 from sentrio.cluster.mode.commands.slot_imports import SlotImportCommands
 from sentrio.cluster.mode.commands.slot_moves import SlotMoveCommands
 from sentrio.cluster.mode.commands.slot_stats import SlotStatsCommand
 from sentrio.cluster.mode.commands.slots import SlotCommands
 from sentrio.cluster.mode.commands.transactions import TransactionCommands
 from sentrio.cluster.mode.commands.waiters import WaiterRegistry
-from sentrio.cluster.mode.sharing.routers import RouterRegistry
-from sentrio.cluster.mode.sharing.settings import SettingsCommand
 from sentrio.node.config import ConfigFileError
 from sentrio.node.engine.component import Component
 

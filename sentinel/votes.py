@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.config.logins import find_control_secret
 from sentrio.node.config.syntax import decode as decode_text
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group
@@ -130,7 +131,9 @@ class VoteCommands(Component):
         down = driver.machine.process_catalog_request(request, has_changed, driver.now())
         reports = acceptor.exchange_reports(request, driver.now())
         self._save_vote(ctx)
-        return encode(CatalogResponse(request.catalog, self._acceptor.voter, vote, down, reports))
+        is_open = self.engine.users.default.is_open and not find_control_secret(self.engine.config)
+        voter = self._acceptor.voter
+        return encode(CatalogResponse(request.catalog, voter, vote, down, reports, is_open))
 
     @GROUP.command(
         "sentinel|sync-sets",

@@ -381,7 +381,6 @@ class GossipProtocol:
             packet.client_addresses = myself.client_addresses.text
             packet.for_valkey = not receiver.flags & ADDRESSES
         if receiver.flags & ADDRESSES:
-            packet.digest = self._machine.anti_entropy.table.digest
             packet.publication = self._machine.catalog.publish()
         now = self._machine.now
         packet.forgotten = [
@@ -426,8 +425,6 @@ class GossipProtocol:
             machine.manual_failover.pause_for(sender)
         elif kind == message.MODULE and packet.payload_type == message.PAYLOAD_INTEREST:
             self._process_update(link, packet.message)
-        elif kind == message.MODULE and packet.message:
-            machine.anti_entropy.process(link, sender, packet.message)
         elif kind == message.UPDATE:
             about = state.find(packet.subject)
             if about is not None and about is not state.myself:
@@ -526,9 +523,6 @@ class GossipProtocol:
         self._learn_extensions(sender, packet)
         if sender.name in self._state.nodes:
             machine.catalog.process_ping(sender, packet)
-        # A node's first ping after its start has no extensions, because it knows no capabilities.
-        if sender.flags & ADDRESSES and packet.shard is not None:
-            machine.anti_entropy.compare(link, packet.digest)
 
     def _learn_own_address(self, link: ClusterLink, kind: int) -> None:
         """Learn this node's address from an inbound link.

@@ -28,7 +28,6 @@ The parts:
 - :mod:`.slot_moves`: slots that move with all their keys
 - :mod:`.catalog`: under synchronous replication, the sentinels decide on nodes, health and slots
 - :mod:`.shard_slots`: which of its slots a shard with synchronous replication serves
-- :mod:`.anti_entropy`: settings and routers, which all nodes share
 - :mod:`.interest`: which nodes get a published message
 
 Behaviour follows ``cluster.c`` of Redis 7.2 and the cluster specification.
@@ -39,7 +38,6 @@ from __future__ import annotations
 from random import Random
 from typing import Final
 
-from sentrio.cluster.machine.anti_entropy import AntiEntropy
 from sentrio.cluster.machine.catalog.client import CatalogClient
 from sentrio.cluster.machine.election import Election
 from sentrio.cluster.machine.failure import FailureDetector
@@ -260,7 +258,6 @@ class Machine:
         self.slot_moves = SlotMoves(self, migration_driver)
         self.shard = ShardSlots(self, shard_driver or ShardDriver())
         self.catalog = CatalogClient(self)
-        self.anti_entropy = AntiEntropy(self)
         self.announcer = Announcer(self)
         self.forwarder = Forwarder(self)
 

@@ -13,9 +13,8 @@ All numbers are big-endian. Texts of fixed width are padded with zero bytes.
 - PUBLISH, PUBLISHSHARD: two lengths, the channel, the message.
 - UPDATE: a config epoch, a node's name, and the node's slots.
 - FAILOVER_AUTH_REQUEST, FAILOVER_AUTH_ACK, MFSTART: an empty body.
-- MODULE: a module's ID, the length and type of its payload, and the payload. Our nodes exchange the
-  shared table (:mod:`.anti_entropy`) and their subscriptions (:mod:`.interest`) under an ID of
-  their own, and ignore those of other modules.
+- MODULE: a module's ID, the length and type of its payload, and the payload. Our nodes exchange
+  their subscriptions (:mod:`.interest`) under an ID of their own, and ignore other modules.
 
 :func:`decode` is strict: the length in the header must match the content, names must be valid, and
 the sender's address must be one that can be looked up. It skips extensions of unknown types. It
@@ -68,11 +67,9 @@ EXTENSION_IPV6: Final = 5
 EXTENSION_PORT: Final = 6
 EXTENSION_TLS_PORT: Final = 7
 EXTENSION_ADDRESSES: Final = 0x5E17  # the text of the sender's ClientAddresses
-EXTENSION_DIGEST: Final = 0x5E18  # of the sender's shared table, sent like EXTENSION_ADDRESSES
 EXTENSION_CATALOG: Final = 0x5E19  # a `Publication`, sent like EXTENSION_ADDRESSES
 
 MODULE_ID: Final = b"Sentrio\0"
-PAYLOAD_TABLE: Final = 0
 PAYLOAD_INTEREST: Final = 1
 
 NAME_LENGTH: Final = 40
@@ -191,7 +188,6 @@ class Packet:
         "client_addresses",
         "for_valkey",
         "forgotten",
-        "digest",
         "publication",
         "subject",
         "channel",
@@ -231,7 +227,6 @@ class Packet:
         self.for_valkey = False  # send them in Valkey's extensions, which have no room for networks
         # Removed nodes: the name, and for how many seconds gossip about it is to be ignored.
         self.forgotten: list[tuple[str, int]] = []
-        self.digest = 0  # of the sender's shared table
         self.publication: Publication | None = None
 
         # FAIL and UPDATE: the name of the node that they are about. UPDATE: its epoch and slots.
@@ -242,7 +237,7 @@ class Packet:
         # PUBLISH and PUBLISHSHARD. MODULE has only a message, which is empty for other modules.
         self.channel = b""
         self.message = b""
-        self.payload_type = PAYLOAD_TABLE  # of MODULE
+        self.payload_type = 0  # of MODULE
 
     def swap_ports(self) -> None:
         """Exchange the ports with and without TLS, as nodes with `tls-cluster` send them."""
@@ -335,8 +330,6 @@ def _encode_extensions(packet: Packet) -> list[bytes]:
         found.append(_extension(EXTENSION_FORGOTTEN, _FORGOTTEN.pack(name.encode(), seconds)))
     if packet.shard is not None:
         found.append(_extension(EXTENSION_SHARD, packet.shard.encode()))
-    if packet.digest:
-        found.append(_extension(EXTENSION_DIGEST, packet.digest.to_bytes(8, "big")))
     if packet.publication is not None:
         catalog, epoch, master_epoch = packet.publication
         data = _PUBLICATION.pack(catalog.encode(), epoch, master_epoch)
@@ -485,8 +478,6 @@ def _decode_extension(packet: Packet, type: int, data: bytes) -> None:
         packet.shard = _name(data[:NAME_LENGTH])
     elif type == EXTENSION_ADDRESSES:
         packet.client_addresses = _word(data, _PRINTABLE_BYTES) or ""
-    elif type == EXTENSION_DIGEST:
-        packet.digest = int.from_bytes(data[:8], "big")
     elif type == EXTENSION_CATALOG:
         if len(data) < _PUBLICATION.size:
             raise Malformed("truncated extension about the catalog")

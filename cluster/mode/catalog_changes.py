@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
 
 if TYPE_CHECKING:
@@ -36,6 +37,7 @@ NOT_CONFIRMED: Final = Error(
     b"TRYAGAIN No majority of sync-sentinels has confirmed the change in time. It may still take "
     b"effect."
 )
+UNCONFIRMED: Final = Error(refusals.CATALOG_UNCONFIRMED)
 
 
 class CatalogChanges(Component):
@@ -49,7 +51,7 @@ class CatalogChanges(Component):
         self._obstacles: list[Callable[[], bytes]] = []  # of the postponed commands
         self._postponed_at = 0
         self._refusing_until = 0
-        self._waits: dict[Wait, Callable[[], bool]] = {}
+        self._waits: dict[Wait, Callable[[], Reply]] = {}
 
     def idle_time(self) -> float:
         return 0.0 if self._obstacles else MAX_IDLE_SECONDS
@@ -80,7 +82,9 @@ class CatalogChanges(Component):
         if not obstacle:
             return True
         if session.deny_blocking or now < self._refusing_until:
-            raise ReplyError(obstacle)
+            # After TRYAGAIN, a router would keep its client waiting, and then hide the reason.
+            is_final = session.is_proxy and obstacle == NO_QUORUM
+            raise ReplyError(refusals.CATALOG_HAS_NO_QUORUM if is_final else obstacle)
         self._obstacles.append(find_obstacle)
         self._postponed_at = self._postponed_at or now
         machine.catalog.expedite()
@@ -110,14 +114,22 @@ class CatalogChanges(Component):
         self, session: Session, argv: list[bytes], is_done: Callable[[], bool]
     ) -> Reply:
         """Block a client until the catalog has its change. In a transaction, reply at once."""
+        return self.await_outcome(session, argv, lambda: OK if is_done() else NO_REPLY, OK)
+
+    def await_outcome(
+        self, session: Session, argv: list[bytes], find_reply: Callable[[], Reply], early: Reply
+    ) -> Reply:
+        """Block a client while ``find_reply`` returns NO_REPLY. A transaction gets ``early``."""
         self._cluster.settle()
-        if session.deny_blocking or is_done():
-            return OK
-        wait = self.engine.blocking.wait(session, argv, CONFIRMATION_TIMEOUT_MS, NOT_CONFIRMED)
-        wait.unblockable = False
-        wait.on_end = self._forget_wait
-        self._waits[wait] = is_done
-        return NO_REPLY
+        reply = early if session.deny_blocking else find_reply()
+        if reply is NO_REPLY:
+            # A router would repeat a request after TRYAGAIN.
+            timeout_reply = UNCONFIRMED if session.is_proxy else NOT_CONFIRMED
+            wait = self.engine.blocking.wait(session, argv, CONFIRMATION_TIMEOUT_MS, timeout_reply)
+            wait.unblockable = False
+            wait.on_end = self._forget_wait
+            self._waits[wait] = find_reply
+        return reply
 
     def _forget_wait(self, wait: Wait) -> None:
         del self._waits[wait]
@@ -127,8 +139,9 @@ class CatalogChanges(Component):
 
     def review(self) -> None:
         """Resume and answer the commands whose wait has ended."""
-        for wait in [wait for wait, is_done in self._waits.items() if is_done()]:
-            self.engine.blocking.finish(wait, OK)
+        for wait, find_reply in list(self._waits.items()):
+            if (reply := find_reply()) is not NO_REPLY and wait in self._waits:
+                self.engine.blocking.finish(wait, reply)
         if not self._obstacles:
             return
         machine = self._cluster.machine

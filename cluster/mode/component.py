@@ -34,6 +34,7 @@ from sentrio.cluster.mode.migration.component import SlotMigration
 from sentrio.cluster.mode.routing import Redirector
 from sentrio.cluster.mode.saving import Saver
 from sentrio.cluster.mode.shard_log import ShardLog
+from sentrio.cluster.mode.sharing.component import Sharing
 from sentrio.cluster.mode.slot_contents import SlotContents
 from sentrio.cluster.mode.slot_keys import ForeignSlots, HiddenSlots, SlotIndex
 from sentrio.cluster.mode.transactions.component import ShardTransactions
@@ -132,6 +133,7 @@ class ClusterMode(Component, ClusterDriver):
         self.migration = SlotMigration(server, self, node)
         self.shard_log = ShardLog(server, self, node)
         self.changes = CatalogChanges(server, self)
+        self.sharing = Sharing(server, self)
         random = self.engine.keyspace.random
         self.machine = Machine(state, settings, self, self.migration, random, self.shard_log)
         self.transactions = ShardTransactions(server, self, node)

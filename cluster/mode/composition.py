@@ -10,6 +10,8 @@ from sentrio.cluster.mode.commands.coverage import CoverageCommand
 from sentrio.cluster.mode.commands.debugging import BusDebugging
 from sentrio.cluster.mode.commands.modules import ModuleCommands
 from sentrio.cluster.mode.commands.queries import ENDPOINTS, ClusterQueries
+from sentrio.cluster.mode.commands.routers import RouterRegistry
+from sentrio.cluster.mode.commands.settings import SettingsCommand
 from sentrio.cluster.mode.commands.slot_imports import SlotImportCommands
 from sentrio.cluster.mode.commands.slot_moves import SlotMoveCommands
 from sentrio.cluster.mode.commands.slot_stats import SlotStatsCommand
@@ -24,8 +26,8 @@ from sentrio.cluster.mode.migration.other_databases import OtherDatabases
 from sentrio.cluster.mode.migration.sent_keys import SentKeys
 from sentrio.cluster.mode.modules.component import ClusterShards
 from sentrio.cluster.mode.node_view import NodeView
-from sentrio.cluster.mode.sharing.routers import RouterRegistry
-from sentrio.cluster.mode.sharing.settings import SettingsCommand, SharedSettings
+from sentrio.cluster.mode.sharing.libraries import SharedLibraries
+from sentrio.cluster.mode.sharing.settings import SharedSettings
 from sentrio.cluster.mode.subscriptions import AnnouncedSubscriptions
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.guards import STAGE_ROUTE
@@ -86,7 +88,9 @@ def install_mode(server: Server, node: NodeComponents) -> list[Component]:
         SlotImportCommands(engine, cluster, migration),
         CompletionCommands(engine, completions),
         CoverageCommand(engine, cluster),
-        SharedSettings(server, cluster, node),
+        cluster.sharing,
+        SharedSettings(server, cluster, node.access),
+        SharedLibraries(cluster, node.functions),
         SettingsCommand(engine, cluster),
         RouterRegistry(engine, cluster),
         TransactionCommands(engine, cluster, open_slots),

@@ -157,6 +157,7 @@ class ShardLog(TaskComponent, ShardDriver):
     def _receive(self, sentinel: str, response: CatalogResponse) -> None:
         cluster = self._cluster
         self._run_event(lambda: cluster.machine.catalog.receive(sentinel, response, cluster.now()))
+        cluster.sharing.review()
         cluster.changes.review()
 
     def voters(self) -> tuple[str, ...]:

@@ -90,13 +90,13 @@ class Router(Component):
         self.coordination = Coordination(dispatcher, scripts.planner, self._start)
 
         handlers = make_refusing_handlers()
-        broadcasting = Broadcasting(handlers, dispatcher, broadcasts, self._start)
+        broadcasting = Broadcasting(handlers, dispatcher, self.discovery, broadcasts, self._start)
         broadcasting.reply_filters[b"config|resetstat"] = self._reset_statistics
         broadcasting.reply_filters[b"config|set"] = auth_gate.follow_password
         logins = Logins(handlers, dispatcher, auth_gate)
         self.rights = Rights(server, dispatcher, broadcasting)
         cross_slot = CrossSlotRequests(handlers, self.coordination, scripts, broadcasting)
-        transactions = TransactionRouter(handlers, cross_slot, broadcasts)
+        transactions = TransactionRouter(handlers, cross_slot, broadcasting)
         self.blocking = BlockingRouter(handlers, cross_slot, self._start)
         self._subscriptions = Subscriptions(handlers, dispatcher)
         Caching(handlers, dispatcher)

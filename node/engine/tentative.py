@@ -48,10 +48,17 @@ class Tentative:
         self._engine = engine
         self._undo = UndoLog(engine.keyspace)
 
-    def begin(self, session: Session) -> None:
-        """Begin a run, unless the client is no router or no key can be unavailable."""
+    def begin(self, session: Session, has_digests: bool = False) -> None:
+        """Begin a run, unless the client is no router or nothing can be unavailable.
+
+        ``has_digests``: the run names scripts by EVALSHA, which only the router may have.
+        """
         cluster = self._engine.cluster
-        if session.is_proxy and cluster is not None and not cluster.serves_all_keys():
+        if (
+            session.is_proxy
+            and cluster is not None
+            and (has_digests or not cluster.serves_all_keys())
+        ):
             self.is_open = True
             self._undo.resume()
 

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import Database
+from sentrio.node.keyspace.logged_state import encode_entry
 from sentrio.node.keyspace.observer import KeyspaceObserver
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.packing import pack_words, unpack_words
@@ -112,6 +113,14 @@ class Metadata(KeyspaceObserver):
         session.propagate_nothing()
         propagation.log_entry(LOG_NAME, revision.encode())
         propagation.settle(session, [])
+        self._replace(revision)
+
+    def adopt(self, revision: Revision) -> None:
+        """Adopt and log a revision while no command is running."""
+        keyspace = self._engine.keyspace
+        keyspace.dirty += 1
+        entry = encode_entry(LOG_NAME, revision.encode())
+        self._engine.propagation.log_background(keyspace.databases[0], entry)
         self._replace(revision)
 
     def forget(self, session: Session) -> None:

@@ -201,9 +201,16 @@ ROUTER_NOT_CONFIGURABLE: Final = (
     b"REFUSED CONFIG SET reaches only the nodes, and the directives router-* are each router's "
     b"own. Restart the router with them."
 )
-CANNOT_SHARE_SETTING: Final = (
-    b"REFUSED The node cannot pass this change on, because it has a password and its cluster bus "
-    b"is open. Give all nodes the same cluster-secret."
+CATALOG_HAS_NO_QUORUM: Final = (
+    b"REFUSED Users, settings, functions and indexes cannot be changed, because no majority of "
+    b"sync-sentinels answers. Start them, or check sync-sentinels and the credentials for them."
+)
+CATALOG_IS_FULL: Final = (
+    b"REFUSED The cluster's users, settings, functions and indexes would exceed 5 MB. Delete some."
+)
+CATALOG_UNCONFIRMED: Final = (
+    b"UNCONFIRMED The sentinels or a shard have not confirmed the change in time. It may still "
+    b"take effect. See `sentrio cluster check`."
 )
 TRACKING_NEEDS_RESP3: Final = (
     b"REFUSED Client tracking can be enabled only in RESP3 mode or when REDIRECT is used"

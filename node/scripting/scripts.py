@@ -8,7 +8,7 @@ Redis 7.4.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -16,6 +16,7 @@ import trio
 from sentrio.node.engine.arguments import help_reply, script_key_count
 from sentrio.node.engine.command import Group, KeySpec
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.engine.proxies import DISTRIBUTED, note_refusal
 from sentrio.node.engine.session import Session
 from sentrio.node.lua.conversion import CompileError
 from sentrio.node.protocol import refusals
@@ -84,8 +85,6 @@ class Scripts(Component):
         self.texts: dict[bytes, bytes] = {}
         self._evaluated: dict[bytes, None] = {}  # scripts from EVAL, in LRU order
         self.evicted = 0  # how many of them have been removed
-        # Called when EVAL brings a script that is not cached, with its SHA1 and its text.
-        self.on_new_script: list[Callable[[Session, bytes, bytes], None]] = []
         self._suspended = trio.Event()
         self.engine.suspension.on_suspend.append(self._on_suspend)
         server.shutdown_checks.append(self._check_shutdown)
@@ -179,7 +178,7 @@ class Scripts(Component):
 
     # The scripts.
 
-    def find(self, text: bytes, sender: Session | None = None) -> Script:
+    def find(self, text: bytes) -> Script:
         """Return the script of EVAL, and compile it if it is new. Raises ReplyError."""
         digest = hashlib.sha1(text).hexdigest().encode()
         script = self.scripts.get(digest)
@@ -189,19 +188,9 @@ class Scripts(Component):
             if len(self._evaluated) > MAX_EVAL_SCRIPTS:
                 self._remove(next(iter(self._evaluated)))
                 self.evicted += 1
-            if sender is not None:
-                for notify in self.on_new_script:
-                    notify(sender, digest, text)
         elif digest in self._evaluated:
             del self._evaluated[digest]
             self._evaluated[digest] = None
-        return script
-
-    def add(self, text: bytes, is_evictable: bool) -> Script:
-        """Cache a script as EVAL does, or until SCRIPT FLUSH. Raises ReplyError."""
-        script = self.find(text)
-        if not is_evictable:
-            self._evaluated.pop(script.name, None)
         return script
 
     def clear(self) -> None:
@@ -211,10 +200,10 @@ class Scripts(Component):
         self.texts = {}
         self._evaluated = {}
 
-    def find_source(self, word: bytes, is_digest: bool, sender: Session | None) -> bytes:
+    def find_source(self, word: bytes, is_digest: bool) -> bytes:
         """Return the text that EVAL or EVALSHA names, and cache it. Raises ReplyError."""
         if not is_digest:
-            self.find(word, sender)
+            self.find(word)
             return word
         digest = word.lower()
         if digest not in self.scripts:
@@ -244,6 +233,15 @@ class Scripts(Component):
 
     # Commands.
 
+    def _refuse_missing(self, ctx: Session) -> Reply:
+        """Raise NOSCRIPT, or have the client's router look for the script at other nodes."""
+        if self.engine.tentative.is_open:
+            self.engine.tentative.has_failed = True
+        elif ctx.is_proxy and not ctx.in_exec and self.engine.cluster is not None:
+            note_refusal(ctx, DISTRIBUTED)
+            return DISTRIBUTED
+        raise ReplyError(NO_SCRIPT)
+
     def _run(self, ctx: Session, argv: list[bytes], *, by_digest: bool, read_only: bool) -> Reply:
         self.runner.announce(ctx, argv)
         if by_digest and len(argv[1]) != 40:
@@ -252,9 +250,9 @@ class Scripts(Component):
         if by_digest:
             script = self.scripts.get(argv[1]) or self.scripts.get(argv[1].lower())
             if script is None:
-                raise ReplyError(NO_SCRIPT)
+                return self._refuse_missing(ctx)
         else:
-            script = self.find(argv[1], ctx)
+            script = self.find(argv[1])
         return self.runner.start(ctx, argv, script, count, read_only)
 
     @GROUP.command(
@@ -325,7 +323,9 @@ class Scripts(Component):
     )
     def load(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Compile a script, and return its SHA1 digest."""
-        return self.add(argv[2], is_evictable=False).name
+        digest = self.find(argv[2]).name
+        self._evaluated.pop(digest, None)  # it stays until SCRIPT FLUSH
+        return digest
 
     @GROUP.command(
         "script|exists",
@@ -386,7 +386,7 @@ class Scripts(Component):
     )
     def show(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the text of a script, as Valkey does."""
-        return self.find_source(argv[2], True, None)
+        return self.find_source(argv[2], True)
 
     @GROUP.command(
         "script|debug",

@@ -157,7 +157,8 @@ class Transactions(Component):
         ctx.in_exec = True
         engine.propagation.begin_unit()
         if has_any_keys:
-            engine.tentative.begin(ctx)
+            has_digests = any(each.command.name.startswith(b"evalsha") for each in queue)
+            engine.tentative.begin(ctx, has_digests)
         try:
             for queued in queue:
                 if no_touch:

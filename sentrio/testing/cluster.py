@@ -470,8 +470,9 @@ class Cluster(ServerGroup[ClusterNode]):
             self._router.recover()
         super().empty()
         if self.nodes[0].is_ours:  # or a node that restarts would get an earlier test's settings
+            self._ask(self.nodes[:1], ("CLUSTER", "SETTINGS", "FORGET"))
             self._ask(
-                self.nodes[:1], ("CLUSTER", "SETTINGS", "FORGET"), ("CLUSTER", "ROUTERS", "FORGET")
+                [node for node in self.nodes if node.is_ours], ("CLUSTER", "ROUTERS", "FORGET")
             )
         if self._router is not None:
             self._router.call("SCRIPT", "FLUSH")

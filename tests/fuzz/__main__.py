@@ -27,8 +27,8 @@ def fuzz(target: str, seconds: int, seed: int) -> None:
     module = import_module(f"tests.fuzz.{target}")
     corpus = FOLDER / target
     corpus.mkdir(parents=True, exist_ok=True)
-    for number, seed in enumerate(module.make_seeds()):
-        (corpus / f"seed-{number}").write_bytes(seed)
+    for number, data in enumerate(module.make_seeds()):
+        (corpus / f"seed-{number}").write_bytes(data)
     options = [f"-max_total_time={seconds}", f"-max_len={MAX_INPUT_BYTES}", "-timeout=60"]
     options += [f"-artifact_prefix={corpus}-", "-detect_leaks=0", "-rss_limit_mb=4096"]
     options.append(f"-seed={seed}")

@@ -17,18 +17,15 @@ from sentrio.testing import Cluster, RouterProcess, ServerProcess, wait_until
 from tests.clusters import OURS, REAL, make_cluster, run_tool
 from tests.conftest import require_oracle
 from tests.integration.test_top import read_json
-from tests.servers import node_command
 from tests.wire import OK, PONG, Client, Double, Error, Map, Push, Reply, Simple
 
 KEYS = ("b", "c", "a")  # one for each of three masters, in their order
-
-CLOSED_BUS = ("--cluster-secret", "bus")  # or nodes with a password would share no settings
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     """Three masters, and a replica of the first."""
-    with make_cluster([OURS] * 4, directives=("--cluster-databases", "16", *CLOSED_BUS)) as group:
+    with make_cluster([OURS] * 4, directives=("--cluster-databases", "16")) as group:
         yield group.form(3, {3: 0})
 
 
@@ -461,7 +458,8 @@ def test_monitor_has_scripts_and_cluster_clients(
 def test_a_script_of_eval_is_known_to_all_masters(client: Client) -> None:
     assert client("EVAL", "return 7", 1, "a") == 7
     digest = hashlib.sha1(b"return 7").hexdigest()
-    wait_until(lambda: client("SCRIPT", "EXISTS", digest) == [1], "the script")
+    assert client("SCRIPT", "EXISTS", digest) == [1]
+    assert [client("EVALSHA", digest, 1, key) for key in KEYS] == [7] * 3
     assert client("SCRIPT", "FLUSH") == OK
     assert [get_error(client("EVALSHA", digest, 1, key))[:8] for key in KEYS] == [b"NOSCRIPT"] * 3
 
@@ -477,7 +475,9 @@ def test_a_relative_change_of_a_user_runs_once(cluster: Cluster, client: Client)
 @pytest.fixture
 def pair() -> Iterator[Cluster]:
     """A master and its replica, for one test."""
-    with make_cluster([OURS] * 2, directives=CLOSED_BUS) as group:
+    with make_cluster(
+        [OURS] * 2,
+    ) as group:
         yield group.form(1, {1: 0})
 
 
@@ -514,32 +514,40 @@ def test_other_routers_adopt_a_new_password(pair: Cluster) -> None:
         wait_until(lambda: "Restart the router with" in late.log, "the remedy")
 
 
-def test_settings_reach_nodes_that_were_down_or_join(pair: Cluster) -> None:
+def test_without_a_catalog_settings_reach_the_nodes_that_are_up(pair: Cluster) -> None:
+    master, replica = pair.nodes
+    with Client(pair.router) as client:
+        for request in ("MULTI", "ACL SETUSER app on", "EXEC"):
+            client(*request.split())
+    wait_until(lambda: "app" in replica.call("ACL", "USERS"), "the user")
+    replica.terminate()
+    pair.router.call("ACL", "DELUSER", "app")
+    assert master.call("ACL", "USERS") == ["default"]
+    assert "'acl|deluser' has not reached" in pair.router.log
+
+
+def test_the_catalog_brings_settings_to_a_node_that_was_down() -> None:
+    with Cluster(shards=1, password="secret") as group:
+        master, replica = group.nodes
+        replica.terminate()
+        group.router.call("CONFIG", "SET", "maxmemory-samples", 7, "masterauth", "secret")
+        group.router.call("ACL", "SETUSER", "app", "on", ">hidden", "+@all", "~*")
+        group.router.call("ACL", "DELUSER", "old")
+        group.router.kill()
+        replica.directives += ["--user", "old", "on", "nopass"]
+        replica.start()
+        wait_until(lambda: replica.call("ACL", "LIST") == master.call("ACL", "LIST"), "the users")
+        assert replica.call("CONFIG", "GET", "maxmemory-samples")[1] == "7"
+        names = sorted(name for _, name, _ in replica.call("CLUSTER", "SETTINGS"))
+        assert names == ["app", "masterauth", "maxmemory-samples", "old"]
+
+
+def test_routers_and_scripts_outlast_restarts(pair: Cluster) -> None:
     master, replica = pair.nodes
     router = pair.router
-    router.call("CONFIG", "SET", "maxmemory-samples", 7, "lfu-log-factor", 7)
-    replica.terminate()
-    router.call("CONFIG", "SET", "hz", 7, "sync-sentinel-pass", "hidden")
-    router.call("ACL", "SETUSER", "app", "on", ">hidden", "+@all", "~*")
-    router.call("ACL", "DELUSER", "old")
     digest = router.call("SCRIPT", "LOAD", "return 1")
+    wait_until(lambda: master.call("CLUSTER", "ROUTERS"), "the announcement")
     router.kill()
-    replica.directives += ["--user", "old", "on", "nopass"]
-    replica.directives += ["--lfu-log-factor", "8"]  # newer than the router's value
-    replica.start()
-    joined = pair.add(node_command(), *CLOSED_BUS)
-    joined.call("CONFIG", "SET", "hz", 9)  # so is this
-    pair.meet(joined)
-    wait_until(
-        lambda: all(node.call("SCRIPT", "EXISTS", digest) == [1] for node in pair.nodes),
-        "the script",
-    )
-    names = ("maxmemory-samples", "lfu-log-factor", "hz", "sync-sentinel-pass")
-    for node, values in ((replica, "7 8 7 hidden"), (joined, "7 7 9 hidden")):
-        assert [node.call("CONFIG", "GET", name)[1] for name in names] == values.split()
-        assert node.call("ACL", "LIST") == master.call("ACL", "LIST")
-    files = [path for node in pair.nodes for path in node.folder.iterdir()]
-    assert not [path for path in files if b"hidden" in path.read_bytes()]
 
     # The nodes know that the router is down.
     document = run_tool("check", master.endpoint, "--json").document
@@ -560,22 +568,6 @@ def test_settings_reach_nodes_that_were_down_or_join(pair: Cluster) -> None:
         assert direct("SET", "a", "direct") == OK
         read_monitor(monitor, "direct")
     assert run_tool("check", master.endpoint, "--json").document["routers"][0]["state"] == "ok"
-
-    # Until a node that has started knows the current users, it serves no data.
-    master.terminate()
-    replica.pause()
-    joined.kill()
-    master.directives += ["--cluster-node-timeout", "600000"]
-    master.launch()
-
-    def refuses() -> bool:
-        with Client(master) as early:
-            return b"users come first" in getattr(early("DBSIZE"), "text", b"")
-
-    pair.wait_until(refuses, "the refusal")
-    replica.resume()
-    wait_until(lambda: not refuses(), "the users")
-    assert master.call("ACL", "USERS") == ["app", "default"]
 
 
 def test_requests_for_a_master_that_runs_redis_are_refused() -> None:

@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Iterator
-from functools import partial
 
 import pytest
 
-from sentrio.cluster.machine import message
-from sentrio.cluster.machine.anti_entropy import CONFIRMED_PUSH, SUMMARY
-from sentrio.cluster.machine.shared_table import USER, SharedEntry, encode_entries
-from sentrio.testing import Cluster, ClusterNode, RouterProcess, scale_timeout
+from sentrio.testing import Cluster
 from tests.clusters import OURS, make_cluster
 from tests.wire import OK, Client, Error, Reply
 
@@ -45,24 +40,6 @@ def admin(cluster: Cluster) -> Iterator[Client]:
 def get_error(reply: Reply) -> bytes:
     assert isinstance(reply, Error), reply
     return reply.text
-
-
-def test_a_plain_link_neither_shows_nor_accepts_users(cluster: Cluster, admin: Client) -> None:
-    with Client(cluster[1]) as other:
-        assert other("AUTH", "second") == OK
-        assert other("ACL", "USERS") == [b"default", b"shared-user"]
-        name = other("CLUSTER", "MYID")
-    assert isinstance(name, bytes)
-    user = SharedEntry(USER, b"forged", 1 << 120, b"user forged on nopass +ping")
-    packets = [message.Packet(message.MODULE, name.decode()) for _ in range(2)]
-    packets[0].message = SUMMARY
-    packets[1].message = CONFIRMED_PUSH + encode_entries([user])
-    packets.append(message.Packet(message.PING, "e" * 40))
-    with socket.create_connection(("127.0.0.1", cluster[0].bus_port), scale_timeout(10)) as line:
-        line.sendall(b"".join(map(message.encode, packets)))
-        first = line.makefile("rb").read(14)
-    assert int.from_bytes(first[12:]) == message.PONG
-    assert admin("ACL", "USERS") == [b"default", b"shared-user"]
 
 
 def test_steps_follow_the_nodes_restrictions(admin: Client) -> None:
@@ -116,29 +93,9 @@ def test_the_right_to_list_routers_adds_none(cluster: Cluster, admin: Client) ->
 
 def test_the_first_password_reaches_all_nodes_of_an_open_bus() -> None:
     with make_cluster([OURS] * 2) as group, Client(group.form(2).router) as admin:
-        assert admin("CONFIG", "SET", "requirepass", "first") == OK
-        for node in group.nodes:
-            with Client(node) as direct:
-                assert direct("AUTH", "first") == OK
-            group.wait_until(partial(has_warned, node), "the warning")
-        assert admin("AUTH", "first") == OK
-        assert b"same cluster-secret" in get_error(admin("CONFIG", "SET", "requirepass", "second"))
-
-
-def has_warned(node: ClusterNode) -> bool:
-    return "shares no settings" in node.log
-
-
-def test_a_node_that_starts_catches_up_with_the_secret() -> None:
-    with make_cluster([OURS] * 2) as group:
-        group.form(1, {1: 0})
-        group[1].terminate()
-        with RouterProcess(group.nodes[:1]) as router, Client(router) as admin:
-            assert admin("ACL", "SETUSER", "default", "-keys") == OK
-            assert b"same cluster-secret" in get_error(admin("ACL", "SETUSER", "app"))
-            assert admin("CONFIG", "SET", "cluster-secret", "common") == OK
-            assert admin("ACL", "SETUSER", "app") == OK
-        group[1].directives += ["--cluster-secret", "common"]
-        group[1].directives += ["--user", "default", "on", "nopass", "~*", "+@all", "-keys"]
-        group[1].launch()
-        group.wait_until(lambda: "app" in group[1].call("ACL", "USERS"), "the user")
+        for password in ("first", "second"):
+            assert admin("CONFIG", "SET", "requirepass", password) == OK
+            assert admin("AUTH", password) == OK
+            for node in group.nodes:
+                with Client(node) as direct:
+                    assert direct("AUTH", password) == OK

@@ -13,9 +13,7 @@ import pytest
 import trio
 
 from sentrio.cluster.machine.catalog.client import IDLE_POLL_MS
-from sentrio.cluster.machine.shared_table import USER
 from sentrio.cluster.machine.state import ClusterNode
-from sentrio.cluster.mode.sharing.settings import ACKNOWLEDGEMENT_TIMEOUT_MS
 from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
@@ -215,24 +213,6 @@ def test_a_subscriber_gets_the_first_message_from_a_node_without_a_link() -> Non
             await subscriber.call("SUBSCRIBE", "news")
             await cluster.call(cluster.first[0], "PUBLISH", "news", STILL_KEYS[0])
             assert await subscriber.read() == [b"message", b"news", STILL_KEYS[0]]
-
-    run_scenario(scenario, SPARSE)
-
-
-def test_a_routers_change_of_a_user_is_confirmed_by_nodes_without_a_link() -> None:
-    async def scenario(cluster: TwoShards) -> None:
-        await await_catalog(cluster)
-        await drop_links(cluster)
-        address = Address(cluster.first[0].host, cluster.platform.port)
-        with closing(
-            AsyncConnection(cluster.platform.connector, address, Credentials(), 1)
-        ) as router:
-            await router.call("HELLO", 2, "PROXY")
-            began = trio.current_time()
-            await router.call("ACL", "SETUSER", "app", "on")
-            assert trio.current_time() - began < ACKNOWLEDGEMENT_TIMEOUT_MS / 2000
-            tables = [get_machine(node).anti_entropy.table for node in cluster.nodes]
-            assert all(table.find(USER, b"app") for table in tables)
 
     run_scenario(scenario, SPARSE)
 

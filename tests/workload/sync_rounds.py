@@ -19,6 +19,7 @@ from typing import ClassVar, Final
 import trio
 
 from sentrio.node.client.codec import Reply
+from tests.workload.administrator import Administrator
 from tests.workload.backups import SOURCE as BACKUP
 from tests.workload.backups import BackupClient
 from tests.workload.clients import DONE, JOURNAL, LIBRARY, QUEUE, STREAM, Client
@@ -241,6 +242,25 @@ class ShopWorkload(SyncWorkload):
 
     themes = ("interrupt moves", "")
     think_seconds = 0.08
+
+    def __init__(self, deployment: SyncDeployment) -> None:
+        super().__init__(deployment)
+        self._administrator = Administrator(deployment)
+
+    async def _cause_faults(self, round: Round) -> None:
+        async with trio.open_nursery() as nursery:
+            if self._deployment.is_switched_on:
+                nursery.start_soon(self._administrator.run)
+            await super()._cause_faults(round)
+            nursery.cancel_scope.cancel()
+
+    async def _review(self, round: Round) -> None:
+        losses = self.counts["losses reported"]
+        await super()._review(round)
+        if self.counts["losses reported"] > losses:
+            self._administrator.excuse_all()
+        await self._deployment.insist(self._administrator.check)
+        self.counts["definitions changed"] = self._administrator.changes
 
     def _draw_plan(self) -> list[list[str]]:
         return [*super()._draw_plan(), ["kill routers"]]

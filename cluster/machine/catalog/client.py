@@ -10,6 +10,7 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING, Final
 
+from sentrio.cluster.machine.catalog.definitions import Definitions
 from sentrio.cluster.machine.catalog.links import LinkPolicy
 from sentrio.cluster.machine.catalog.planner import CatalogPlanner
 from sentrio.cluster.machine.catalog.view import Announcement, CatalogView
@@ -41,6 +42,7 @@ class CatalogClient:
     def __init__(self, machine: Machine) -> None:
         self.view = CatalogView(machine)
         self.planner = CatalogPlanner(machine, self.view)
+        self.definitions = Definitions()
         self.links = LinkPolicy(machine)
         self.follower: CatalogFollower | None = None
         self.deadline = sys.maxsize  # when the next tick is needed
@@ -81,6 +83,11 @@ class CatalogClient:
         since = self._machine.now - MAX_QUORUM_AGE_MS
         return self.follower is not None and self.follower.has_quorum(since)
 
+    @property
+    def is_open(self) -> bool:
+        """Whether a sentinel lets anyone read and change the catalog."""
+        return self.follower is not None and self.follower.is_open
+
     def expedite(self) -> None:
         """Poll the sentinels soon, because a client waits."""
         self._urgent_until = self._machine.now + URGENT_MS
@@ -105,12 +112,16 @@ class CatalogClient:
             if id >= state.catalog or is_moving or machine.shard.is_waiting:
                 return
             machine.log("notice", f"Leaving the catalog {state.catalog} for {id}")
-            self.leave()
+            self.leave(is_moving=True)
         state.catalog = id
         self._machine.save()
 
-    def leave(self) -> None:
-        """Stop following the catalog, and continue with Redis's rules."""
+    def leave(self, *, is_moving: bool = False) -> None:
+        """Stop following the catalog, and continue with Redis's rules.
+
+        With ``is_moving``, the cluster is about to have another one, which gets the definitions.
+        """
+        self.definitions.clear(is_moving=is_moving)
         self.follower = None
         self.deadline = sys.maxsize
         self._state.catalog = ""
@@ -228,6 +239,7 @@ class CatalogClient:
             return
         self._changed_at = now
         self.adopt(follower.id)
+        self.definitions.apply(changes)
         names = self.view.apply(changes)
         self.planner.note_entries(names)
         if epoch and machine.myself.name in names:
@@ -263,7 +275,7 @@ class CatalogClient:
                 "slots in a new one.",
             )
             self._abandoned.add(follower.id)
-            self.leave()
+            self.leave(is_moving=True)
             return
         self._update_health()
 
@@ -309,7 +321,7 @@ class CatalogClient:
         sentinels = machine.shard.driver.list_sentinels()
         if not sentinels:
             if self.follower is not None or self._state.catalog:
-                self.leave()
+                self.leave(is_moving=True)
             return
         if self._state.catalog and (
             self.follower is None or self.follower.id != self._state.catalog
@@ -338,13 +350,14 @@ class CatalogClient:
             return None
         myself = machine.myself
         inputs = (myself.slots, myself.config_epoch, myself.master, myself.ip, self._published)
-        if inputs != self._planned or is_urgent:
-            self._planned = inputs
+        if (*inputs, self.definitions.version) != self._planned or is_urgent:
+            self._planned = (*inputs, self.definitions.version)
             follower.report = planner.report()
             draft = planner.plan(follower, follower.report)
             voters = planner.find_voters(follower)
             self._wanted = None
-            if draft.list_changes() or voters != catalog.voters:
+            changes = self.definitions.list_changes()
+            if changes or draft.list_changes() or voters != catalog.voters:
                 planner.add_reports(draft, follower)
-                self._wanted = catalog.draft(draft.list_changes(), voters)
+                self._wanted = catalog.draft(draft.list_changes() | changes, voters)
         return self._wanted

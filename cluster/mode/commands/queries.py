@@ -215,7 +215,9 @@ class ClusterQueries(ClusterFamily):
         engine = self.engine
         epochs = state.current_epoch, (state.myself.master or state.myself).config_epoch
         slots = state.up, state.assigned, state.size
-        source = engine.ended_ns // INFO_CACHE_NS, len(state.nodes), epochs, slots
+        sharing = self._mode.sharing
+        catalog = self._mode.machine.catalog.epoch, sharing.is_pending, sharing.scope
+        source = engine.ended_ns // INFO_CACHE_NS, len(state.nodes), epochs, slots, catalog
         return self._info.get(source, ctx.protocol)
 
     def _encode_info(self, source: object, protocol: int) -> bytes:
@@ -246,6 +248,9 @@ class ClusterQueries(ClusterFamily):
                 ("cluster_catalog_epoch", catalog.epoch),
                 ("cluster_catalog_nodes", len(catalog.view.topology.nodes)),
                 ("cluster_catalog_slots", catalog.view.topology.slots.bit_count()),
+                ("cluster_catalog_definition_bytes", catalog.definitions.size),
+                ("cluster_catalog_sharing", cluster.sharing.scope),
+                ("cluster_catalog_pending", int(cluster.sharing.is_pending)),
             ]
         counts = cluster.machine.counts
         for what, numbers in (("sent", counts.sent), ("received", counts.received)):

@@ -1,7 +1,8 @@
 """Keeps the metadata of modules the same on all masters: the newest revision wins.
 
-A change is a compare-and-set at one master, followed by copying the result to the others. Revisions
-are always read over a link, even this node's own, so only committed ones spread.
+A change is a compare-and-set in the sentinels' catalog, followed by copying the result to all
+masters. A cluster without a catalog uses its first master instead. Revisions are always read over a
+link, even this node's own, so only committed ones spread.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from sentrio.cluster.machine.state import ClusterNode, State
+from sentrio.cluster.mode.modules.catalog import CatalogedMetadata
 from sentrio.cluster.mode.modules.links import Links
 from sentrio.cluster.mode.modules.messages import ADOPT, METADATA, PROPOSE, READING, WRITING
 from sentrio.cluster.mode.modules.retries import Retries, Unavailable
@@ -22,7 +24,10 @@ from sentrio.node.protocol.slots import SLOTS
 class Agreement:
     """One node's side. All methods raise ReplyError if a master refuses for good."""
 
-    def __init__(self, state: State, links: Links, metadata: Metadata) -> None:
+    def __init__(
+        self, state: State, links: Links, metadata: Metadata, catalog: CatalogedMetadata
+    ) -> None:
+        self._catalog = catalog
         self._state = state
         self._links = links
         self._metadata = metadata
@@ -42,7 +47,9 @@ class Agreement:
         """Give these masters the newest revision among them, and return it. Raises Unavailable."""
         revisions = await self._ask(nodes, [*READING, METADATA])
         while True:
-            newest = max(revisions.values(), key=lambda revision: revision.version)
+            newest = max(
+                self._catalog.revision, *revisions.values(), key=lambda revision: revision.version
+            )
             behind = [node for node, each in revisions.items() if each.version < newest.version]
             if not behind:
                 return newest
@@ -68,6 +75,7 @@ class Agreement:
                 masters = self.list_masters()
                 if proposal is None:  # a master that refuses writes fails the update without effect
                     await self._ask(masters, [*WRITING, ADOPT, INITIAL.encode()])
+                    await self._catalog.await_quorum()
                 newest = await self._reconcile_after(proposal, masters)
                 if proposal is not None and proposal.version in newest.lineage:
                     return
@@ -76,8 +84,12 @@ class Agreement:
                     if can_restart and _has_missed_change(execution, newest, changes):
                         raise Restart
                     proposal = self._metadata.derive(newest, changes)
+                    self._catalog.check_room(proposal)
                 execution.note_write()
-                await self._links.call(masters[0], [*WRITING, PROPOSE, proposal.encode()])
+                if self._catalog.is_in_use:
+                    await self._catalog.propose(proposal)
+                else:
+                    await self._links.call(masters[0], [*WRITING, PROPOSE, proposal.encode()])
             except Unavailable as failure:
                 await retries.wait(failure)
 

@@ -9,6 +9,7 @@ import trio
 from sentrio.cluster.machine.state import ClusterNode
 from sentrio.cluster.mode.modules.agreement import Agreement
 from sentrio.cluster.mode.modules.answering import answer_call
+from sentrio.cluster.mode.modules.catalog import CatalogedMetadata
 from sentrio.cluster.mode.modules.gathering import Gathering
 from sentrio.cluster.mode.modules.links import Links, describe_standing
 from sentrio.cluster.mode.modules.messages import (
@@ -54,7 +55,8 @@ class ClusterShards(TaskComponent):
         self._modules = modules
         self._metadata = modules.metadata
         self._links = Links(server, cluster)
-        self._agreement = Agreement(cluster.state, self._links, modules.metadata)
+        self._catalog = CatalogedMetadata(cluster, modules.metadata)
+        self._agreement = Agreement(cluster.state, self._links, modules.metadata, self._catalog)
         # The `_describe` of each other master when its metadata were last compared with ours.
         self._compared: dict[ClusterNode, object] = {}
         self._comparing: set[ClusterNode] = set()
@@ -121,7 +123,7 @@ class ClusterShards(TaskComponent):
         if self._metadata.revision.version <= max_version:
             self._metadata.store(link, revision)
 
-    # In the background. A cluster that has never had metadata sends nothing.
+    # In the background, for a cluster that has metadata and no catalog.
 
     async def run(self) -> None:
         try:
@@ -132,7 +134,7 @@ class ClusterShards(TaskComponent):
     def tick(self, now_ns: int) -> None:
         self._links.tick(now_ns)
         myself = self._state.myself
-        if not (self._metadata.revision.version and myself.slot_count):
+        if not (self._metadata.revision.version and myself.slot_count) or self._catalog.is_in_use:
             self._compared.clear()
             return
         others = [node for node in self._state.masters() if node is not myself]

@@ -1,9 +1,14 @@
-"""What the nodes of a cluster share besides slots, so that routers can present them as one server.
+"""What the nodes share besides slots, so that routers can present them as one server.
 
-- :mod:`.settings`: directives, users and scripts that were set through a router.
+A change that comes through a router runs at one node, which enters the result in the sentinels'
+catalog. All nodes follow the catalog, also those that restart or join later. Without synchronous
+replication there is no catalog, and the router sends the change to each node that is up.
+
+- :mod:`.scope`: which requests take that way.
+- :mod:`.component`: proposes changes, and tells the other parts when the catalog has changed.
+- :mod:`.settings`: directives and users, which nodes keep in memory.
 - :mod:`.baseline`: notices which of them the operator has since edited in a node's own files.
-- :mod:`.trust`: the links on which all of it may travel.
-- :mod:`.routers`: the addresses of the routers.
+- :mod:`.libraries`: function libraries, which shards keep in their logs.
 
-`cluster/machine/shared_table.py` stores all of it, and `anti_entropy.py` beside it spreads it.
+The definitions of search indexes are in `cluster/mode/modules/agreement.py`.
 """

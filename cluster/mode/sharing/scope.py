@@ -1,4 +1,4 @@
-"""Which changes of settings concern one node, and which a node passes on to the others."""
+"""Which requests of a router change the catalog, and which concern each node by itself."""
 
 from __future__ import annotations
 
@@ -7,21 +7,37 @@ from typing import Final
 from sentrio.node.config.syntax import decode
 from sentrio.node.engine.command import Command
 
+# What a node shares, as `cluster_catalog_sharing` of CLUSTER INFO says.
+NOTHING: Final = "no"
+NO_PASSWORDS: Final = "no-passwords"  # anyone may read the catalog, and write to the nodes
+EVERYTHING: Final = "yes"
+
 # The beginnings of directives that name a node's own addresses, files or place, and of those that
-# protect the bus, which must not travel on it.
+# it needs to reach the catalog.
 NODE_DIRECTIVES: Final = (
     *("availability-zone", "bind", "cluster-announce-", "dbfilename", "dir", "metrics-", "port"),
-    *("replica-announce-", "tls-"),
+    *("replica-announce-", "tls-", "sync-replication", "sync-sentinel"),
     *("cluster-secret", "cluster-previous-secret", "protected-control"),
 )
-# Commands that a router sends to only one of our nodes.
-CONFIRMED: Final = frozenset((b"acl|setuser", b"acl|deluser", b"script|flush"))
+PASSWORD_DIRECTIVES: Final = ("requirepass", "masterauth", "primaryauth")
+USER_CHANGES: Final = (b"acl|setuser", b"acl|deluser")
+LIBRARY_CHANGES: Final = (
+    *(b"function|load", b"function|delete"),
+    *(b"function|flush", b"function|restore"),
+)
 
 
-def runs_at_one_node(command: Command, argv: list[bytes]) -> bool:
-    """Return whether a router sends a request to only one of our nodes, which passes it on."""
-    if command.name != b"config|set":
-        return command.name in CONFIRMED
-    # A new password may reach a node before the router's request does, which it would lock out.
-    names = [decode(name).lower() for name in argv[2::2]]
-    return "requirepass" in names and not any(name.startswith(NODE_DIRECTIVES) for name in names)
+def is_shared_directive(name: str, scope: str) -> bool:
+    """Return whether the catalog stores a directive."""
+    if scope == NO_PASSWORDS and name in PASSWORD_DIRECTIVES:
+        return False
+    return scope != NOTHING and not name.startswith(NODE_DIRECTIVES)
+
+
+def is_shared(command: Command, argv: list[bytes], scope: str) -> bool:
+    """Return whether a router sends a request to only one node, which changes the catalog."""
+    if scope == NOTHING:
+        return False
+    if command.name == b"config|set":
+        return all(is_shared_directive(decode(name).lower(), scope) for name in argv[2::2])
+    return command.name in USER_CHANGES or command.name in LIBRARY_CHANGES

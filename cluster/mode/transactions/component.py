@@ -309,13 +309,13 @@ class ShardTransactions(TaskComponent):
                 "in with masteruser and masterauth."
             )
 
-    def _check_script(self, link: Session | None, command: Command, argv: list[bytes]) -> Reply:
+    def _check_script(self, command: Command, argv: list[bytes]) -> Reply:
         """Return a script's source and the memory limit of Lua. Raises ReplyError."""
         if command.name.startswith(b"fcall"):
             source = self._node.functions.find_source(argv[1])
         else:
             is_digest = command.name.startswith(b"evalsha")
-            source = self._node.scripts.find_source(argv[1], is_digest, link)
+            source = self._node.scripts.find_source(argv[1], is_digest)
         return [source, self._node.scripts.runner.memory_limit]
 
     # The logged state. A master that reloads its data (DEBUG RELOAD) keeps it.

@@ -78,7 +78,7 @@ class Workspace:
         self,
         engine: Engine,
         data_groups: Sequence[Group],
-        check_script: Callable[[Session | None, Command, list[bytes]], Reply],
+        check_script: Callable[[Command, list[bytes]], Reply],
     ) -> None:
         self.in_place = InPlaceWrites(engine)
         self.transfers = Transfers(engine, self.in_place)
@@ -312,7 +312,7 @@ class Workspace:
         if not command.flags & commands.NO_MANDATORY_KEYS:
             return self.gathered.run_without_data(self._session, command, argv)
         try:
-            return self._check_script(self._link, command, argv)
+            return self._check_script(command, argv)
         except ReplyError as error:
             return Error(error.text)
 

@@ -119,7 +119,7 @@ def diagnose_routers(routers: Sequence[RouterReport]) -> list[Finding]:
         Finding(
             ROUTER_DOWN,
             f"The router {router.address} has been down for {router.silent} s. Start it again "
-            "(`sentrio router`), or if it is gone for good, send any node CLUSTER ROUTERS FORGET "
+            "(`sentrio router`), or if it is gone for good, send each node CLUSTER ROUTERS FORGET "
             f"{router.address}.",
             warning=is_any_up,
         )

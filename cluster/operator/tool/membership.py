@@ -476,7 +476,7 @@ async def _copy_functions(
     """Copy the function libraries to a new master, since all masters need them."""
     try:
         functions = await pool.call(topology.masters()[0].address, "FUNCTION", "DUMP")
-        await pool.call(address, "FUNCTION", "RESTORE", functions)
+        await pool.call(address, "FUNCTION", "RESTORE", functions, "REPLACE")
     except ErrorReply as error:
         if "unknown" not in error.text.lower():
             display.warn(f"The function libraries were not copied: {error.text}")

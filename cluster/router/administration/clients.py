@@ -138,7 +138,7 @@ class ClusterClients:
             return b"".join(b"id=%d %b\n" % (id_, line.partition(b" ")[2]) for id_, line in found)
 
         if self._concerns_others(session, ids.wanted):
-            texts += await self._ask_nodes(client, self._peers.list_nodes(), list_node)
+            texts += await self._ask_nodes(client, self._dispatcher.list_nodes(), list_node)
             texts += await self._ask_routers(client, argv)
         return Verbatim(b"".join(texts))
 
@@ -159,7 +159,7 @@ class ClusterClients:
 
         count = 0
         if self._concerns_others(session, ids.wanted):
-            count += sum(await self._ask_nodes(client, self._peers.list_nodes(), kill_at_node))
+            count += sum(await self._ask_nodes(client, self._dispatcher.list_nodes(), kill_at_node))
             count += sum(await self._ask_routers(client, argv))
         for victim in own.choose(list(self._engine.sessions.values())):
             if not is_internal(victim):
@@ -183,7 +183,7 @@ class ClusterClients:
 
         if not self._concerns_others(client.session, {wanted}):
             return reply
-        counts = await self._ask_nodes(client, self._peers.list_nodes(), unblock_at_node)
+        counts = await self._ask_nodes(client, self._dispatcher.list_nodes(), unblock_at_node)
         return sum(counts) or sum(await self._ask_routers(client, argv))
 
     async def _pause(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
@@ -195,7 +195,9 @@ class ClusterClients:
         if command.name == b"client|pause" and [w.upper() for w in argv[3:]] in ([], [b"ALL"]):
             request = [*argv[:3], b"WRITE"]
         masters = {target for _, target in self._dispatcher.masters()}
-        nodes = [node for node in self._peers.list_nodes() if node in masters or len(argv) == 2]
+        nodes = [
+            node for node in self._dispatcher.list_nodes() if node in masters or len(argv) == 2
+        ]
         # The nodes come first, because they check the client's rights and the arguments.
         replies = await self._ask_nodes(client, nodes, lambda link, *_: link.call(*request))
         if not replies:

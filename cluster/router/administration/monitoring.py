@@ -180,7 +180,7 @@ class MonitorFeed:
 
     async def _update(self, nursery: trio.Nursery) -> list[trio.Event]:
         """Connect to new servers. Return events that are set when each has answered or failed."""
-        wanted: list[Source] = [*self._peers.list_nodes()]
+        wanted: list[Source] = [*self._client.dispatcher.list_nodes()]
         if not self._session.is_proxy:
             wanted += await self._peers.find_routers()
         for source, scope in self._sources.items():

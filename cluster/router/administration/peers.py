@@ -1,6 +1,6 @@
 """The other servers of the deployment, for commands that concern them all: nodes and routers.
 
-Routers find each other in the nodes' registry (`cluster/mode/sharing/routers.py`).
+Routers find each other in the nodes' registry (`cluster/mode/commands/routers.py`).
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from zlib import crc32
 
 import trio
 
-from sentrio.cluster.machine.shared_table import MAX_ROUTER_SILENCE_MS
+from sentrio.cluster.mode.commands.routers import MAX_ROUTER_SILENCE_MS
 from sentrio.cluster.router.client import Client
 from sentrio.cluster.router.upstream.discovery import Discovery
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
@@ -55,7 +55,6 @@ class Peers:
         self._network = server.tls.to_nodes
         self._dispatcher = dispatcher
         self._discovery = discovery
-        self._registrar: UpstreamNode | None = None  # the node that got the last announcement
         self._own_addresses: set[Address] = set()
         self._has_warned = False
         server.engine.number_sessions_from(self.id_base + 1)
@@ -76,12 +75,6 @@ class Peers:
         with trio.move_on_after(REPLY_TIMEOUT_SECONDS):
             await self._discovery.known.wait()
 
-    def list_nodes(self) -> list[UpstreamNode]:
-        """Return the masters, and then the other nodes, without those that seem to be down."""
-        dispatcher = self._dispatcher
-        nodes = [target for _, target in dispatcher.masters()] + dispatcher.slotless_nodes
-        return [node for node in nodes if not node.is_failed and not node.silent_since_ns]
-
     async def identify(self, nodes: Iterable[UpstreamNode]) -> dict[UpstreamNode, ServerInstance]:
         """Return the servers of those nodes that answer, and belong to the cluster."""
         found = dict.fromkeys(nodes, UNKNOWN)
@@ -96,25 +89,31 @@ class Peers:
         return {node: process for node, process in found.items() if process is not UNKNOWN}
 
     async def find_routers(self) -> list[Address]:
-        """Announce this router, and return the others that have done so lately."""
-        for node in sorted(self.list_nodes(), key=lambda node: node is not self._registrar):
-            try:
+        """Announce this router to all nodes, and return the others that have done so lately."""
+        found: dict[UpstreamNode, list[Address]] = {
+            node: [] for node in self._dispatcher.list_nodes()
+        }
+
+        async def announce(node: UpstreamNode) -> None:
+            with contextlib.suppress(Unreachable):
                 await self._discovery.identify(node)
-                reply = await self._discovery.find_probe(node).call(self._make_announcement())
-            except Unreachable:
-                continue
-            if isinstance(reply, ErrorReply):
-                self._warn_refused(reply)
-                continue
-            self._registrar = node
-            routers = [
-                each
-                for each in map(parse_pairs, reply)
-                if each["silent-ms"] < MAX_ROUTER_SILENCE_MS
-            ]
-            addresses = [parse_address(each["address"]) for each in routers]
-            return [address for address in addresses if address not in self._own_addresses]
-        return []
+                reply = await self._discovery.find_probe(node).call(request)
+                if isinstance(reply, ErrorReply):
+                    self._warn_refused(reply)
+                    return
+                found[node] = [
+                    parse_address(each["address"])
+                    for each in map(parse_pairs, reply)
+                    if each["silent-ms"] < MAX_ROUTER_SILENCE_MS
+                ]
+
+        request = self._make_announcement()
+        async with trio.open_nursery() as nursery:
+            for node in found:
+                nursery.start_soon(announce, node)
+        # The lists are not merged, because two nodes may see one router at different addresses.
+        addresses = max(found.values(), key=len, default=[])
+        return [address for address in addresses if address not in self._own_addresses]
 
     def _make_announcement(self) -> list[str]:
         config = self._config

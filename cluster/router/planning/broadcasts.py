@@ -3,8 +3,8 @@
 Which requests are broadcast, and how replies are merged, follows from the command's tips, which
 COMMAND shows: ``request_policy`` and ``response_policy``.
 
-The nodes pass changes of settings on to each other (`cluster/mode/sharing/`), so one that is down
-misses nothing. Those changes that must run only once go to just one node.
+A change of settings, users or libraries goes to just one node if that enters it in the catalog
+(`cluster/mode/sharing/`). A node that is down then misses nothing.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from sentrio.cluster.mode.sharing.scope import CONFIRMED, runs_at_one_node
+from sentrio.cluster.mode.sharing.scope import is_shared
 from sentrio.cluster.router.call import is_local
 from sentrio.cluster.router.planning.merging import (
     Merge,
@@ -56,6 +56,7 @@ SPECIAL_MERGES: Final[dict[bytes, Merge]] = {
     b"pubsub|shardnumsub": merge_counts,
     b"pubsub|numpat": merge_patterns,
     b"acl|deluser": merge_max,
+    b"script|exists": merge_max,  # the router brings a script to the masters that lack it
     b"latency|reset": merge_max,
     b"lastsave": merge_min,
     **dict.fromkeys((b"save", b"bgrewriteaof", *NODE_SETTINGS), take_first),
@@ -81,22 +82,26 @@ class Broadcasts:
         tips = command.spec.tips
         return command.name in self.names or ALL_SHARDS in tips or ALL_NODES in tips
 
-    def fan_out(self, command: Command, argv: list[bytes]) -> tuple[Parts, Merge]:
+    def is_shared(self, command: Command, argv: list[bytes]) -> bool:
+        """Return whether one node is enough for a request, because it changes the catalog."""
+        return is_shared(command, argv, self._dispatcher.sharing)
+
+    def fan_out(self, command: Command, argv: list[bytes], to_one: bool) -> tuple[Parts, Merge]:
         """Return a request for each master, with its first slot, and how to merge their replies.
 
         Masters that have failed are left out if the request does not need their data. Without any
-        parts, one node has to report the error.
+        parts, one node has to report the error. With ``to_one``, the first live master is chosen.
         """
         masters = self._dispatcher.masters()
         alive = [(slot, target) for slot, target in masters if not target.is_failed]
-        if alive and is_best_effort(command):
+        if to_one:
+            masters.sort(key=lambda each: self._dispatcher.find_live_slot(each[0]) != each[0])
+            del masters[1:]
+        elif alive and is_best_effort(command):
             for _, target in masters:
                 if target.is_failed:
                     self.warn_missed(command, target)
             masters = alive
-        if runs_at_one_node(command, argv):
-            masters.sort(key=lambda each: self._dispatcher.find_live_slot(each[0]) != each[0])
-            del masters[1:]
         return [(slot, argv) for slot, _ in masters], self._find_merge(command, argv)
 
     def _find_merge(self, command: Command, argv: list[bytes]) -> Merge:
@@ -106,8 +111,7 @@ class Broadcasts:
 
     def warn_missed(self, command: Command, target: UpstreamNode) -> None:
         """Log that a node has missed a change of settings."""
-        is_shared = command.name == b"config|set" or command.name in CONFIRMED
-        if changes_settings(command) and not is_shared:
+        if changes_settings(command):
             self._dispatcher.engine.log.warning(
                 f"'{command.name.decode()}' has not reached {target}, which is down or does not "
                 "run Sentrio. Repeat it at that node."

@@ -29,16 +29,19 @@ def merge_sum(parts: list[bytes]) -> bytes:
 
 
 def merge_min(parts: list[bytes]) -> bytes:
-    """Return the least number, or the least of each position in arrays."""
-    if parts[0][0] != ord("*"):
-        return b":%d\r\n" % min(map(read_number, parts))
-    return write_items(
-        [merge_min(list(each)) for each in zip(*map(read_items, parts), strict=True)]
-    )
+    return _merge_numbers(min, parts)
 
 
 def merge_max(parts: list[bytes]) -> bytes:
-    return b":%d\r\n" % max(map(read_number, parts))
+    return _merge_numbers(max, parts)
+
+
+def _merge_numbers(choose: Callable[[list[int]], int], parts: list[bytes]) -> bytes:
+    """Choose one of the numbers, or one for each position in arrays."""
+    if parts[0][0] != ord("*"):
+        return write_number(choose([read_number(part) for part in parts]))
+    columns = zip(*map(read_items, parts), strict=True)
+    return write_items([_merge_numbers(choose, list(column)) for column in columns])
 
 
 def take_first(parts: list[bytes]) -> bytes:

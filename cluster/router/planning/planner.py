@@ -175,7 +175,9 @@ class Planner:
             slots = [execution.find_any_slot()]
         merge: Merge = take_first
         if is_global or self._broadcasts.is_broadcast(command):
-            parts, merge = self._broadcasts.fan_out(command, argv)
+            # Libraries are data, which a transaction changes on all masters at once.
+            to_one = is_setting(command) and self._broadcasts.is_shared(command, argv)
+            parts, merge = self._broadcasts.fan_out(command, argv, to_one)
             slots = [slot for slot, _ in parts] or slots
         is_write = _may_write(command)
         kind = READ

@@ -52,13 +52,14 @@ from sentrio.node.scripting.shard_view import ALL_KEYS_COMMANDS
 if TYPE_CHECKING:
     from sentrio.node.engine.session import Session
 
+EVALS: Final = (b"eval", b"eval_ro")
 DIGEST_BYTES: Final = 40
 MAX_RUNNING: Final = 64  # scripts at once, each with an interpreter
 MAX_IDLE_RUNNERS: Final = 16
 MAX_UNSENT_STEPS: Final = 256  # then a script waits for its replies, even if they are predictable
 MAX_HELD_LINES: Final = 100  # of the log, while a run may still be replayed
 SEED_STEP: Final = 0x1E37_79B9  # between the seeds of a MULTI's scripts. Close ones draw alike
-# Limits of the texts for EVALSHA. The nodes have them, too.
+# Limits of the texts for EVALSHA, which are kept for the masters that lack them.
 MAX_CACHED_SCRIPTS: Final = 1_000
 MAX_CACHED_SCRIPT_BYTES: Final = 32 * 1024 * 1024
 # After a script has used another shard, it must stay on its own for this many runs before a node
@@ -88,18 +89,26 @@ class ScriptPlans:
         self._running: dict[ScriptRunner, ScriptState] = {}  # oldest first
         self._sites: dict[SiteKey, CallSite] = {}
         self._texts: dict[bytes, bytes] = {}  # by digest
+        self._known_texts: set[bytes] = set()
         self._text_bytes = 0
 
     # The texts of scripts.
 
     def remember(self, text: bytes) -> None:
-        """Keep a text for EVALSHA."""
-        digest = make_digest(text)
-        if digest not in self._texts:
-            self._texts[digest] = text
-            self._text_bytes += len(text)
+        """Keep a text for EVALSHA. A node must have let the client run or load it."""
+        if self.knows(text):
+            return
+        self._texts[make_digest(text)] = text
+        self._known_texts.add(text)
+        self._text_bytes += len(text)
         while len(self._texts) > MAX_CACHED_SCRIPTS or self._text_bytes > MAX_CACHED_SCRIPT_BYTES:
-            self._text_bytes -= len(self._texts.pop(next(iter(self._texts))))
+            oldest = self._texts.pop(next(iter(self._texts)))
+            self._known_texts.remove(oldest)
+            self._text_bytes -= len(oldest)
+
+    def knows(self, text: bytes) -> bool:
+        """Return whether a text is kept."""
+        return text in self._known_texts
 
     def recall(self, digest: bytes) -> bytes:
         """Return the text with this digest, or b""."""
@@ -108,6 +117,7 @@ class ScriptPlans:
     def forget_all(self) -> None:
         """Forget all texts (SCRIPT FLUSH)."""
         self._texts = {}
+        self._known_texts = set()
         self._text_bytes = 0
 
     def reset_libraries(self) -> None:
@@ -221,16 +231,31 @@ class ScriptPlans:
         """Return the text to run and its memory limit, if a node accepts it. Raises ReplyError."""
         check = execution.make(CHECK, argv, slot)
         yield from execution.run([check])
-        if check.reply.startswith(b"-NOSCRIPT ") and self.recall(argv[1]):
-            check = execution.make(CHECK, [b"EVAL", self.recall(argv[1]), b"0"], slot, False)
-            yield from execution.run([check])
+        if check.reply.startswith(b"-NOSCRIPT "):
+            text = self.recall(argv[1]) or (yield from self._ask_masters(execution, argv))
+            if text:
+                check = execution.make(CHECK, [b"EVAL", text, b"0"], slot, False)
+                yield from execution.run([check])
         if check.reply[0] == ERROR:
             raise ReplyError(check.reply[1:-2])
         text, limit = read_items(check.reply)
         text = read_text(text)
-        if command.name in (b"eval", b"eval_ro"):
+        if not command.name.startswith(b"fcall"):
             self.remember(text)
         return text, read_number(limit)
+
+    def _ask_masters(
+        self, execution: Execution, argv: list[bytes]
+    ) -> Generator[Round, None, bytes]:
+        """Return the text that EVALSHA names if any master has it, or else b""."""
+        checks = [
+            execution.make(CHECK, [argv[0], argv[1], b"0"], slot)
+            for slot, master in self._dispatcher.masters()
+            if not master.is_failed
+        ]
+        yield from execution.run(checks)
+        found = [check.reply for check in checks if check.reply[0] != ERROR]
+        return read_text(read_items(found[0])[0]) if found else b""
 
     def _serve(
         self, execution: Execution, runner: ScriptRunner, run: ScriptRun

@@ -13,7 +13,7 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.mode.sharing.scope import runs_at_one_node
+from sentrio.cluster.mode.sharing.scope import LIBRARY_CHANGES
 from sentrio.cluster.router.call import NO_SLOT, Call
 from sentrio.cluster.router.client import Client, Handlers
 from sentrio.cluster.router.execution.collector import ReplyCollector
@@ -25,19 +25,22 @@ from sentrio.cluster.router.planning.broadcasts import (
 )
 from sentrio.cluster.router.planning.coverage import Coverage
 from sentrio.cluster.router.planning.merging import Merge, Parts
+from sentrio.cluster.router.upstream.catalog import await_catalog
 from sentrio.cluster.router.upstream.connector import URGENT
+from sentrio.cluster.router.upstream.discovery import Discovery
 from sentrio.cluster.router.upstream.dispatcher import RETRY_DELAY_NS, Dispatcher
 from sentrio.cluster.router.upstream.errors import DISPUTED, SKIPPED, UNBOUND, UNCERTAIN
 from sentrio.cluster.router.upstream.identity import Identity
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.pool import Pool
-from sentrio.cluster.router.upstream.request import Callback, ChunkCallback
+from sentrio.cluster.router.upstream.request import Callback, ChunkCallback, Request
 from sentrio.node.acl.selector import KEY_REPORTS
 from sentrio.node.engine.command import READONLY, Command
 from sentrio.node.engine.promises import ReplyBatch
+from sentrio.node.engine.transaction import QueuedCommand
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR
-from sentrio.node.protocol.resp import NO_REPLY, Reply
+from sentrio.node.protocol.resp import NO_REPLY, Reply, encode_error
 from sentrio.node.protocol.retries import NOT_EXECUTED
 
 NOT_SENTRIO: Final = b"-" + refusals.NOT_A_SENTRIO_NODE.partition(b"%")[0]
@@ -48,13 +51,17 @@ MIN_TIMEOUT_NS: Final = 1_000_000_000
 
 @dataclass(frozen=True, slots=True)
 class _Broadcast:
-    """A client's request, the place of its reply, and the monotonic time of its first attempt."""
+    """A client's request, the place of its reply, and the monotonic time of its first attempt.
+
+    ``is_shared``: it goes to one node, which changes the catalog.
+    """
 
     client: Client
     call: Call
     batch: ReplyBatch
     index: int
     began_ns: int
+    is_shared: bool
 
 
 class Broadcasting:
@@ -69,6 +76,7 @@ class Broadcasting:
         self,
         handlers: Handlers,
         dispatcher: Dispatcher,
+        discovery: Discovery,
         broadcasts: Broadcasts,
         start: Callable[[Callable[[], Awaitable[None]]], None],
     ) -> None:
@@ -77,17 +85,19 @@ class Broadcasting:
         self.own_parts: dict[bytes, Callable[[Client, list[bytes]], bytes]] = {}
         self.reply_filters: dict[bytes, Callable[[list[bytes], bytes], bytes]] = {}
         self._dispatcher = dispatcher
+        self._discovery = discovery
         self._start = start
         handlers |= dict.fromkeys((*broadcasts.names, *KEY_REPORTS), self.broadcast)
 
     def broadcast(self, client: Client, call: Call) -> Reply:
         """Send a request to all masters that own slots, or to all nodes."""
         if client.try_fence(call, call.command.name not in URGENT):
-            parts, merge = self.broadcasts.fan_out(call.command, call.argv)
+            is_shared = self.broadcasts.is_shared(call.command, call.argv)
+            parts, merge = self.broadcasts.fan_out(call.command, call.argv, is_shared)
             if not parts:
                 return client.forward(call, NO_SLOT)
             now_ns = self._dispatcher.engine.ended_ns
-            self._send(_Broadcast(client, call, *client.add(), now_ns), parts, merge)
+            self._send(_Broadcast(client, call, *client.add(), now_ns, is_shared), parts, merge)
         return NO_REPLY
 
     def _send(self, broadcast: _Broadcast, parts: Parts, merge: Merge) -> None:
@@ -101,7 +111,7 @@ class Broadcasting:
             # node refuses SELECT.
             identity = Identity(client.user, client.password, client.session.protocol, 0)
             pool = dispatcher.open_pool(identity)
-        slotless_nodes = self._list_slotless_nodes(command, argv)
+        slotless_nodes = [] if broadcast.is_shared else self._list_slotless_nodes(command, argv)
         coverage = Coverage(command, argv)
         end = partial(self._end, broadcast, pool, coverage)
         collector = ReplyCollector(client, len(parts) + len(slotless_nodes), merge, end)
@@ -113,7 +123,7 @@ class Broadcasting:
         for number, (slot, _) in enumerate(parts):
             request = dispatcher.make(argv, slot, bool(command.flags & READONLY), client)
             coverage.add(request)
-            request.is_optional = is_best_effort(command)
+            request.is_optional = is_best_effort(command) and not broadcast.is_shared
             take = partial(collector.take, number)
             request.receiver = ChunkCallback(
                 partial(self._note_skipped, command, slot, take),
@@ -123,28 +133,67 @@ class Broadcasting:
         for number, target in enumerate(slotless_nodes, len(parts)):
             request = dispatcher.make(argv, 0, False)
             coverage.add(request)
-            request.pinned = True
             take = partial(collector.take, number)
-            request.receiver = Callback(partial(self._filter_slotless_reply, command, target, take))
-            if target.is_failed:
-                request.answer(SKIPPED)
-            else:
-                pool.open(target).post(request)
+            take = partial(self._filter_slotless_reply, command, target, take)
+            self._post(pool, request, target, take)
+
+    def _post(
+        self, pool: Pool, request: Request, target: UpstreamNode, take: Callable[[bytes], None]
+    ) -> None:
+        """Send a request to a node without slots."""
+        request.pinned = True
+        request.receiver = Callback(take)
+        if target.is_failed:
+            request.answer(SKIPPED)
+        else:
+            pool.open(target).post(request)
 
     def _list_slotless_nodes(self, command: Command, argv: list[bytes]) -> list[UpstreamNode]:
         """Return the nodes without slots that get a request. An importing node may have keys."""
         if command.name in KEY_REPORTS:
             return self._dispatcher.list_importers()
-        if concerns_all_nodes(command, argv) and not runs_at_one_node(command, argv):
+        if concerns_all_nodes(command, argv):
             return self._dispatcher.slotless_nodes
         return []
 
     def _end(self, broadcast: _Broadcast, pool: Pool, coverage: Coverage, wire: bytes) -> None:
-        name, argv = broadcast.call.command.name, broadcast.call.argv
-        if name in URGENT:
+        if broadcast.call.command.name in URGENT:
             self._dispatcher.close_pool(pool)
-        if wire[0] != ERROR and not self._accept(broadcast, coverage):
-            return
+        if wire[0] != ERROR and broadcast.is_shared:
+            self._start(partial(self._reply_when_followed, broadcast, wire))
+        elif wire[0] == ERROR or self._accept(broadcast, coverage):
+            self._reply(broadcast, wire)
+
+    async def _reply_when_followed(self, broadcast: _Broadcast, wire: bytes) -> None:
+        is_settled = await await_catalog(self._discovery, self._dispatcher.list_nodes())
+        # For other changes, the node itself has waited for the sentinels.
+        if not is_settled and broadcast.call.command.name in LIBRARY_CHANGES:
+            wire = encode_error(refusals.CATALOG_UNCONFIRMED)
+        self._reply(broadcast, wire)
+        self._dispatcher.flush()
+
+    def complete_settings(
+        self, client: Client, settings: list[QueuedCommand], then: Callable[[], None]
+    ) -> None:
+        """Bring the settings that a transaction has changed to all nodes, then call ``then``."""
+        dispatcher = self._dispatcher
+        for queued in settings:
+            command, argv = queued.command, queued.argv
+            if concerns_all_nodes(command, argv) and not self.broadcasts.is_shared(command, argv):
+                for target in dispatcher.slotless_nodes:
+                    take = partial(self._filter_slotless_reply, command, target, _ignore)
+                    self._post(client.pool, dispatcher.make(argv, 0, False), target, take)
+        if any(self.broadcasts.is_shared(each.command, each.argv) for each in settings):
+            self._start(partial(self._call_when_followed, then))
+        else:
+            then()
+
+    async def _call_when_followed(self, then: Callable[[], None]) -> None:
+        await await_catalog(self._discovery, self._dispatcher.list_nodes())
+        then()
+
+    def _reply(self, broadcast: _Broadcast, wire: bytes) -> None:
+        name, argv = broadcast.call.command.name, broadcast.call.argv
         rewrite_reply = self.reply_filters.get(name)
         reply = wire if rewrite_reply is None else rewrite_reply(argv, wire)
         broadcast.batch.fulfill(broadcast.index, reply)
@@ -179,7 +228,7 @@ class Broadcasting:
         self._dispatcher.refresh(partial(self._repeat, broadcast))  # there may be another master
 
     def _repeat(self, broadcast: _Broadcast) -> None:
-        parts, merge = self.broadcasts.fan_out(broadcast.call.command, broadcast.call.argv)
+        parts, merge = self.broadcasts.fan_out(broadcast.call.command, broadcast.call.argv, False)
         if parts and not broadcast.client.connection.closed:
             self._send(broadcast, parts, merge)
         else:
@@ -206,12 +255,16 @@ class Broadcasting:
         """
         if command.name in KEY_REPORTS and not is_best_effort(command):
             wire = UNBOUND if wire.startswith((*NOT_EXECUTED, UNCERTAIN)) else wire
-        elif wire.startswith((*NOT_EXECUTED, UNCERTAIN, NOT_SENTRIO)):
+        elif wire == SKIPPED or wire.startswith((*NOT_EXECUTED, UNCERTAIN, NOT_SENTRIO)):
             self.broadcasts.warn_missed(command, target)
             wire = SKIPPED
         elif wire[0] == ERROR and not changes_settings(command):
             wire = SKIPPED
         take(wire)
+
+
+def _ignore(wire: bytes) -> None:
+    """Discard a reply."""
 
 
 def _add_part(merge: Merge, make_part: Callable[[], bytes], parts: list[bytes]) -> bytes:

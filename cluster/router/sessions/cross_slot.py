@@ -10,7 +10,7 @@ from sentrio.cluster.router.client import Client, Handlers
 from sentrio.cluster.router.execution.coordination import Coordination
 from sentrio.cluster.router.planning.keys import is_divisible
 from sentrio.cluster.router.planning.planner import FLUSHES, find_positions, is_script
-from sentrio.cluster.router.planning.scripts import ScriptPlans
+from sentrio.cluster.router.planning.scripts import EVALS, ScriptPlans
 from sentrio.cluster.router.sessions.broadcasting import Broadcasting
 from sentrio.cluster.router.upstream.request import SCRIPTS
 from sentrio.node.engine.command import Command
@@ -60,6 +60,8 @@ class CrossSlotRequests:
         slot = self.choose_slot(command, call.argv, call.slot)
         request = client.make_request(command, call.argv, slot)
         request.may_share = request.is_distributed or is_divisible(command)
+        if command.name in EVALS and not self.scripts.knows(call.argv[1]):
+            request.on_success = partial(self.scripts.remember, call.argv[1])
         client.send(request)
         return NO_REPLY
 

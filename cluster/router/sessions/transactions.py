@@ -22,12 +22,13 @@ from sentrio.cluster.machine.transactions.steps import (
 )
 from sentrio.cluster.router.call import MULTI_SLOT, NO_SLOT, Call, find_slot
 from sentrio.cluster.router.client import Client, Handlers
-from sentrio.cluster.router.encoded import read_items, write_items
+from sentrio.cluster.router.encoded import NULLS, read_items, write_items
 from sentrio.cluster.router.execution.collector import ReplyCollector
-from sentrio.cluster.router.planning.broadcasts import Broadcasts
 from sentrio.cluster.router.planning.cursors import SCANS, ScanStep
 from sentrio.cluster.router.planning.merging import take_first
-from sentrio.cluster.router.planning.planner import is_script, lock_keys
+from sentrio.cluster.router.planning.planner import is_script, is_setting, lock_keys
+from sentrio.cluster.router.planning.scripts import EVALS
+from sentrio.cluster.router.sessions.broadcasting import Broadcasting
 from sentrio.cluster.router.sessions.cross_slot import CrossSlotRequests, may_share
 from sentrio.cluster.router.sessions.unsupported import UNSHAREABLE, find_refusal
 from sentrio.cluster.router.upstream.dispatcher import NEEDS_TRANSACTION
@@ -43,6 +44,7 @@ from sentrio.node.engine.command import (
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import (
+    ARRAY,
     NO_REPLY,
     NULL_ARRAY,
     OK,
@@ -83,11 +85,12 @@ class TransactionRouter:
     """Routes transactions."""
 
     def __init__(
-        self, handlers: Handlers, cross_slot: CrossSlotRequests, broadcasts: Broadcasts
+        self, handlers: Handlers, cross_slot: CrossSlotRequests, broadcasting: Broadcasting
     ) -> None:
         self._handlers = handlers
         self._cross_slot = cross_slot
-        self._broadcasts = broadcasts
+        self.broadcasting = broadcasting
+        self.scripts = cross_slot.scripts
         self._dispatcher = cross_slot.coordination.dispatcher
         handlers |= {
             b"watch": self.watch,
@@ -207,7 +210,7 @@ class TransactionRouter:
         return slots[0] if slots else NO_SLOT
 
     def _needs_all_masters(self, command: Command) -> bool:
-        return command.name == b"scan" or self._broadcasts.is_broadcast(command)
+        return command.name == b"scan" or self.broadcasting.broadcasts.is_broadcast(command)
 
     def _is_refused(self, command: Command) -> bool:
         if _is_client(command) and (command.flags & ADMIN or command.name in self._handlers):
@@ -263,7 +266,17 @@ class _ExecReceiver(Receiver):
             _reset_watch_state(client)
         elif self._plan.is_watched and client.own_pool is not None:
             self._router.end_watches(client)
-        self._batch.fulfill(self._index, _explain_failure(wire))
+        settings = []
+        for queued in self._plan.queue if wire[0] == ARRAY and wire not in NULLS else ():
+            if is_setting(queued.command):
+                settings.append(queued)
+            elif queued.command.name in EVALS:
+                self._router.scripts.remember(queued.argv[1])
+        if settings:
+            reply = partial(self._batch.fulfill, self._index, wire)
+            self._router.broadcasting.complete_settings(client, settings, reply)
+        else:
+            self._batch.fulfill(self._index, _explain_failure(wire))
 
     def _rewrite(self, request: Request, wire: bytes) -> bytes:
         """Return the client's reply for that of a node."""
@@ -296,12 +309,12 @@ class _TransactionPlan:
         self.has_checked_watches = False  # which has ended them
         self._cross_slot = cross_slot
         self._client = client
-        self._queue = queue
+        self.queue = queue
 
     def make(self, execution: Execution) -> Plan:
         client = self._client
-        if self.is_watched or any(is_script(queued.command) for queued in self._queue):
-            for queued in self._queue:
+        if self.is_watched or any(is_script(queued.command) for queued in self.queue):
+            for queued in self.queue:
                 lock_keys(execution, queued.command, queued.argv)
         if self.is_watched:
             execution.may_speculate = False  # a second attempt could not check the watches
@@ -319,7 +332,7 @@ class _TransactionPlan:
             if client.watch_lost or any(check.reply != NO_CHANGE for check in checks):
                 return null
         finishes: list[Finish] = []
-        for queued in self._queue:
+        for queued in self.queue:
             command, argv = queued.command, queued.argv
             if _is_client(command):
                 finishes.append(partial(self._call_here, command, argv))

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
+from sentrio.cluster.mode.sharing.scope import NOTHING
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import NO_ACCESS
 from sentrio.cluster.router.upstream.node import ServerInstance, UpstreamNode
@@ -188,7 +189,7 @@ class Discovery:
             if self._probes.get(target) is not probe:
                 continue  # the credentials have changed
             try:
-                view, slots, is_healthy = await probe.refresh()
+                view, slots, info = await probe.refresh()
             except Unreachable as error:
                 self._log_error(target, error)
                 if isinstance(error, LoginDenied):
@@ -196,7 +197,8 @@ class Discovery:
                     await self._check_auth(probe)
             else:
                 await self._check_auth(probe)
-                if is_healthy and view.has_majority():
+                self._dispatcher.sharing = info.get("cluster_catalog_sharing", NOTHING)
+                if info.get("cluster_state") == "ok" and view.has_majority():
                     self._apply_view(target, view, slots)
                     return
                 fallbacks.append((target, view, slots))
@@ -238,9 +240,9 @@ class Discovery:
         with contextlib.suppress(Unreachable):
             is_required, is_wrong = await probe.try_password(known or "")
             self._password_listener.set_password_required(is_required)
-            if known is not None and is_wrong and (password := await probe.fetch_shared_password()):
+            if known is not None and is_wrong and (password := await probe.fetch_password()):
                 if await self._is_accepted(password) and self._credentials is credentials:
-                    self._log.notice("Adopting the requirepass that was set through another router")
+                    self._log.notice("Adopting the new requirepass of the nodes")
                     self._password_listener.adopt_password(password)
 
     async def _is_accepted(self, password: bytes) -> bool:

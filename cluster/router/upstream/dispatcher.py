@@ -32,6 +32,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
+from sentrio.cluster.mode.sharing.scope import NOTHING
 from sentrio.cluster.router.upstream.errors import (
     CONNECTION_KEEPS_CLOSING,
     DROPPED,
@@ -105,6 +106,7 @@ class Dispatcher(PoolDriver):
         "owners",
         "has_one_shard",
         "slotless_nodes",
+        "sharing",
         "slotless_masters",
         "targets",
         "pools",
@@ -143,6 +145,7 @@ class Dispatcher(PoolDriver):
         self.owners: list[UpstreamNode | None] = [None] * SLOTS
         self.has_one_shard = False  # one node owns all slots
         self.slotless_nodes: list[UpstreamNode] = []  # replicas, and masters without slots
+        self.sharing = NOTHING  # what the nodes enter in their catalog
         # The live masters among them, each with whether it was importing keys when last asked.
         self.slotless_masters: dict[UpstreamNode, bool] = {}
         self.targets: dict[tuple[str, int], UpstreamNode] = {}  # by host and port
@@ -693,6 +696,11 @@ class Dispatcher(PoolDriver):
             if target is not None and target not in found:
                 found[target] = slot
         return [(slot, target) for target, slot in found.items()]
+
+    def list_nodes(self) -> list[UpstreamNode]:
+        """Return the masters, and then the other nodes, without those that seem to be down."""
+        nodes = [target for _, target in self.masters()] + self.slotless_nodes
+        return [node for node in nodes if not node.is_failed and not node.silent_since_ns]
 
     def list_importers(self) -> list[UpstreamNode]:
         """Return the masters that have keys, but own no slot yet, in the same order at all routers.

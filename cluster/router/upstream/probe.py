@@ -76,8 +76,8 @@ class UpstreamProbe:
         self._is_open = False
         self._process = UNKNOWN
 
-    async def refresh(self) -> tuple[View, Reply, bool]:
-        """Return the node's CLUSTER NODES and CLUSTER SLOTS, and whether cluster_state is ok.
+    async def refresh(self) -> tuple[View, Reply, dict[str, str]]:
+        """Return the node's CLUSTER NODES and CLUSTER SLOTS, and the fields of CLUSTER INFO.
 
         Raises Unreachable, or its subclasses LoginDenied and ForeignNode.
         """
@@ -87,7 +87,7 @@ class UpstreamProbe:
             )
             view = self._read_nodes(nodes)
             self._raise_if_error(slots)
-            return view, slots, parse_info(about).get("cluster_state") == "ok"
+            return view, slots, parse_info(about)
 
     async def call(self, request: Sequence[str]) -> Reply:
         """Return the reply to a request, which may be an ErrorReply. Raises Unreachable."""
@@ -112,19 +112,13 @@ class UpstreamProbe:
             connection.close()
         return is_required, is_required and isinstance(reply, ErrorReply)
 
-    async def fetch_shared_password(self) -> bytes:
-        """Return the node's `requirepass` if one was set through a router. Raises Unreachable.
+    async def fetch_password(self) -> bytes:
+        """Return the node's `requirepass`, or nothing if that is denied. Raises Unreachable.
 
         An open connection stays logged in when the password changes.
         """
-        async with self._lock:
-            shared, setting = await self._ask(
-                [["CLUSTER", "SETTINGS"], ["CONFIG", "GET", "requirepass"]]
-            )
-        if isinstance(shared, ErrorReply) or isinstance(setting, ErrorReply):
-            return b""
-        is_shared = any(row[:2] == [b"directive", b"requirepass"] for row in shared)
-        return bytes(setting[1]) if is_shared else b""
+        setting = await self.call(["CONFIG", "GET", "requirepass"])
+        return b"" if isinstance(setting, ErrorReply) or not setting else bytes(setting[1])
 
     async def identify(self) -> ServerInstance:
         """Return the server that is at the address now. Raises like :meth:`refresh`.

@@ -220,6 +220,7 @@ class Request:
         "connection",
         "is_answered",
         "receiver",
+        "on_success",
         "batch",
         "index",
     )
@@ -250,6 +251,9 @@ class Request:
         self.is_answered = False
         # Who gets the reply: the receiver, or the client to whom it is promised.
         self.receiver: Receiver | None = None
+        self.on_success: Callable[[], None] | None = (
+            None  # called before a short reply is passed on
+        )
         self.batch: ReplyBatch | None = None
         self.index = 0
 
@@ -303,6 +307,8 @@ class Request:
         self._leave_sequence()
         if wire[0] == ERROR and wire.startswith(SCRIPT_ERROR):
             wire = b"-" + wire[len(SCRIPT_ERROR) :]
+        if self.on_success is not None and wire[0] != ERROR:
+            self.on_success()
         if self.batch is not None:
             self.batch.fulfill(self.index, wire)
         elif self.receiver is not None:

@@ -169,6 +169,12 @@ class CatalogFollower:
 
     # What the responses show.
 
+    @property
+    def is_open(self) -> bool:
+        """Whether one of the sentinels needs no password."""
+        responses = self._responses
+        return any(responses[name][0].is_open for name in self.sentinels if name in responses)
+
     def has_quorum(self, since: int) -> bool:
         """Return whether a majority of the voters has answered since that time."""
         return 2 * len(self._list_voters(since)) > len(self.catalog.voters)

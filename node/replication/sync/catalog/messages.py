@@ -58,6 +58,7 @@ class CatalogResponse:
     vote        its ``record`` ends at the sentinel's epoch, and has the changes that the node lacks
     down        the IDs of the nodes that the sentinel considers down
     reports     the recent ones of all nodes, with a promise
+    is_open     the sentinel needs no password for this request
     """
 
     catalog: str
@@ -65,3 +66,4 @@ class CatalogResponse:
     vote: Vote[Batch]
     down: tuple[str, ...] = ()
     reports: tuple[NodeReport, ...] = ()
+    is_open: bool = False

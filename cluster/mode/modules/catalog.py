@@ -1,0 +1,102 @@
+"""The catalog's revision of the modules' metadata, which each master follows.
+
+A master also makes revisions by itself: when it is flushed, or has all slots. It proposes those
+once they are committed, as it does those from before the cluster had a catalog.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from sentrio.cluster.machine.catalog.definitions import MODULES, Proposal
+from sentrio.cluster.mode.catalog_changes import (
+    CONFIRMATION_TIMEOUT_MS,
+    MAX_PREPARATION_MS,
+)
+from sentrio.cluster.mode.modules.retries import Unavailable
+from sentrio.cluster.mode.sharing.scope import NOTHING
+from sentrio.node.module_api.metadata import INITIAL, Metadata, Revision, parse_revision
+from sentrio.node.protocol import refusals
+from sentrio.node.protocol.resp import ReplyError
+
+if TYPE_CHECKING:
+    from sentrio.cluster.mode.component import ClusterMode
+
+KEY: Final = MODULES, b""
+POLL_SECONDS: Final = 0.005
+
+
+class CatalogedMetadata:
+    """One node's side. The stamp of the entry is the version of its revision."""
+
+    def __init__(self, cluster: ClusterMode, metadata: Metadata) -> None:
+        self._cluster = cluster
+        self._sharing = cluster.sharing
+        self._metadata = metadata
+        self._parsed = INITIAL
+        self._sharing.followers.append(self._follow)
+
+    @property
+    def is_in_use(self) -> bool:
+        """Whether the catalog decides on the metadata."""
+        return self._sharing.scope != NOTHING
+
+    @property
+    def revision(self) -> Revision:
+        """The revision in this node's copy of the catalog, or the initial one."""
+        entry = self._sharing.definitions.entries.get(KEY)
+        if entry is None or not self._sharing.is_trusted:
+            return INITIAL
+        if entry.stamp != self._parsed.version:
+            try:
+                self._parsed = parse_revision(entry.content)
+            except ValueError:
+                return INITIAL
+        return self._parsed
+
+    def _follow(self) -> bool:
+        own, decided = self._metadata.revision, self.revision
+        myself = self._cluster.state.myself
+        if own.version == decided.version or not myself.is_master:
+            return False
+        if own.version > decided.version and not myself.slot_count:
+            return False  # the master may have been replaced before that revision was committed
+        if self._sharing.may_log and own.version < decided.version:
+            self._metadata.adopt(decided)
+            return False
+        if self._sharing.may_log:
+            self._sharing.propose_logged([Proposal(KEY, own.version, own.encode(), own.version)])
+        return True
+
+    async def await_quorum(self) -> None:
+        """Return if the catalog is not in use, or its sentinels answer. Raises ReplyError."""
+        cluster = self._cluster
+        deadline = cluster.now() + MAX_PREPARATION_MS
+        while self.is_in_use:
+            cluster.machine.now = cluster.now()
+            if cluster.machine.catalog.has_quorum:
+                return
+            if cluster.now() > deadline:
+                raise ReplyError(refusals.CATALOG_HAS_NO_QUORUM)
+            cluster.machine.catalog.expedite()
+            cluster.settle()
+            await trio.sleep(POLL_SECONDS)
+
+    def check_room(self, revision: Revision) -> None:
+        """Raise ReplyError if a revision is too large for the catalog."""
+        if self.is_in_use and (growth := len(revision.encode()) - len(self.revision.encode())) > 0:
+            self._sharing.check_room(growth)
+
+    async def propose(self, revision: Revision) -> None:
+        """Return once the catalog has a revision or a rival of it. Raises Unavailable."""
+        proposal = Proposal(KEY, revision.version, revision.encode(), revision.lineage[1])
+        definitions = self._sharing.definitions
+        if proposal not in definitions.proposals:
+            self._sharing.propose([proposal])
+        deadline = self._cluster.now() + CONFIRMATION_TIMEOUT_MS
+        while proposal in definitions.proposals:
+            if self._cluster.now() > deadline:
+                raise Unavailable("no majority of sync-sentinels answers")
+            await trio.sleep(POLL_SECONDS)

@@ -1,0 +1,152 @@
+"""A node's access to the catalog's definitions (:mod:`..machine.catalog.definitions`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
+
+from sentrio.cluster.machine.catalog.definitions import (
+    MAX_DEFINITION_BYTES,
+    PROPOSER_BITS,
+    Definitions,
+    Key,
+    Proposal,
+)
+from sentrio.cluster.mode.sharing.scope import EVERYTHING, NO_PASSWORDS, NOTHING
+from sentrio.cluster.mode.tasks import TaskComponent
+from sentrio.node.engine.component import MAX_IDLE_SECONDS
+from sentrio.node.protocol import refusals
+from sentrio.node.protocol.resp import ReplyError
+from sentrio.node.replication.sync.confirmation import await_commit
+
+if TYPE_CHECKING:
+    from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.node.engine.session import Session
+    from sentrio.node.server.server import Server
+
+
+class Sharing(TaskComponent):
+    """Proposes definitions, and has them applied.
+
+    Each of the ``followers`` applies the definitions of its kinds, and proposes what it has logged.
+    It returns whether work is left, and is then called again with the next tick.
+    """
+
+    def __init__(self, server: Server, cluster: ClusterMode) -> None:
+        super().__init__(server.engine)
+        self.followers: list[Callable[[], bool]] = []
+        self._server = server
+        self._cluster = cluster
+        self._proposer = int(server.run_id, 16) % (1 << PROPOSER_BITS)
+        self._last_ms = 0  # of this node's last stamp
+        self._is_behind = False  # a follower has work left
+        self._uncommitted: set[Proposal] = set()
+        self._has_warned = False
+
+    @property
+    def definitions(self) -> Definitions:
+        return self._cluster.machine.catalog.definitions
+
+    @property
+    def scope(self) -> str:
+        """What this node enters in the catalog: a constant of :mod:`.scope`."""
+        catalog = self._cluster.machine.catalog
+        if not (catalog.is_enabled and catalog.is_binding and self.is_trusted):
+            return NOTHING
+        view = catalog.view
+        others = [] if view.is_exclusive else self._cluster.state.others()
+        if not all(node.in_handshake or view.takes_part(node) for node in others):
+            return NOTHING
+        return NO_PASSWORDS if catalog.is_open else EVERYTHING
+
+    @property
+    def is_trusted(self) -> bool:
+        """Whether it is as hard to write to the catalog as to this node. It can create users."""
+        default = self.engine.users.default
+        return not self._cluster.machine.catalog.is_open or (default.is_open and default.unlimited)
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether this node has changes that the catalog lacks, or the other way round."""
+        self.review()
+        return self._is_behind or bool(self.definitions.proposals)
+
+    @property
+    def may_log(self) -> bool:
+        """Whether this node is a master that may change its shard's data now."""
+        is_master = self._cluster.state.myself.is_master and not self._server.loading
+        return is_master and self._cluster.transactions.may_log()
+
+    # Following.
+
+    def tick(self, now_ns: int) -> None:
+        self.review()
+
+    def idle_time(self) -> float:
+        return 0.0 if self._is_behind else MAX_IDLE_SECONDS
+
+    def review(self) -> None:
+        """Let the followers do their work."""
+        if not self._cluster.machine.catalog.epoch:
+            self._is_behind = False
+        elif not self.is_trusted:
+            self._is_behind = False
+            self._warn()
+        elif not self.engine.propagation.in_unit:
+            if not self.engine.suspension.defer_if_active(self.review):
+                self._is_behind = any([follow() for follow in self.followers])  # noqa: C419
+
+    def _warn(self) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            self.engine.log.warning(
+                "This node takes no settings, users and functions from the catalog, because it has "
+                "a password and a sentinel has none. Give all sentinels a password."
+            )
+
+    # Proposing.
+
+    def prepare(self, session: Session, argv: list[bytes], *, grows: bool) -> bool:
+        """Return whether a router's change may run now, or else postpone it. Raises ReplyError."""
+        if grows:
+            self.check_room(sum(map(len, argv)))
+        if self._cluster.changes.prepare(session):
+            return True
+        assert session.running is not None
+        self.engine.blocking.postpone(session, session.running, argv)
+        return False
+
+    def check_room(self, size: int) -> None:
+        """Raise ReplyError unless the definitions may grow by that many bytes."""
+        if self.definitions.size + size > MAX_DEFINITION_BYTES:
+            raise ReplyError(refusals.CATALOG_IS_FULL)
+
+    def make_stamp(self, key: Key) -> int:
+        """Return a stamp that is later than the entry's, and than all that this node has made."""
+        known_ms = max(self._last_ms, self.definitions.find_stamp(key) >> PROPOSER_BITS)
+        self._last_ms = max(known_ms + 1, self.engine.keyspace.now)
+        return self._last_ms << PROPOSER_BITS | self._proposer
+
+    def has_made(self, stamp: int) -> bool:
+        """Return whether a stamp is one of this node's."""
+        return stamp % (1 << PROPOSER_BITS) == self._proposer
+
+    def propose(self, proposals: Sequence[Proposal]) -> None:
+        """Enter changes in the catalog. They stay in ``definitions.proposals`` until then."""
+        self.definitions.propose(proposals)
+        self._cluster.settle()
+
+    def propose_logged(self, proposals: Sequence[Proposal]) -> None:
+        """Propose changes that this master has logged, once they are committed.
+
+        A master that is replaced first proposes nothing. Repeated calls have no further effect.
+        """
+        known = {*self._uncommitted, *self.definitions.proposals}
+        new = [each for each in proposals if each not in known]
+        if new and self.spawn(self._propose_committed, new):
+            self._uncommitted.update(new)
+
+    async def _propose_committed(self, proposals: list[Proposal]) -> None:
+        if await await_commit(self._cluster.sync):
+            self.propose(proposals)
+        self._uncommitted.difference_update(proposals)

@@ -1,0 +1,289 @@
+"""Users, settings, functions and indexes in the catalog, and the scripts that routers bring along.
+
+All scenarios run whole servers in virtual time.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+import pytest
+import trio
+
+from sentrio.cluster.machine.catalog.definitions import MAX_DEFINITION_BYTES
+from sentrio.node.client.codec import Reply, Word
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply
+from tests.simulation.test_catalog import OTHER_KEY, SPARSE, await_catalog, drop_links
+from tests.simulation.test_exactly_once import KEY, Scene
+from tests.simulation.two_shards import TwoShards, get_machine, is_recorded, run_scenario
+from tests.workload.deployment import NotYet, extend_config
+from tests.workload.platform import Process
+
+CODE: Final = "#!lua name=shop\nredis.register_function('price', function() return %d end)"
+SCRIPT: Final = "return 7"
+DIGEST: Final = hashlib.sha1(SCRIPT.encode()).hexdigest()
+# A change, a request that shows it, and a part of that request's reply.
+CHANGES: Final[dict[str, tuple[tuple[Word, ...], tuple[Word, ...], str]]] = {
+    "user": (("ACL", "SETUSER", "app", "on"), ("ACL", "USERS"), "app"),
+    "directive": (("CONFIG", "SET", "lfu-log-factor", 77), ("CONFIG", "GET", "lfu-log-*"), "77"),
+    "library": (("FUNCTION", "LOAD", CODE % 1), ("FUNCTION", "LIST"), "price"),
+    "index": (("FT.CREATE", "books", "SCHEMA", "title", "TEXT"), ("FT._LIST",), "books"),
+}
+
+
+def play(scenario: Callable[[Scene, AsyncConnection], Awaitable[None]], *lines: str) -> None:
+    async def prepare(cluster: TwoShards) -> None:
+        await await_catalog(cluster)
+        scene = Scene(cluster, "router-timeout 8000")
+        scene.router.start()
+        await cluster.order(scene.router, "DBSIZE")
+        with scene.connect() as client:
+            await scenario(scene, client)
+
+    run_scenario(prepare, *lines)
+
+
+async def has(scene: Scene, node: Process, kind: str) -> bool:
+    _, request, expected = CHANGES[kind]
+    return expected in repr(await scene.cluster.call(node, *request))
+
+
+async def await_everywhere(scene: Scene, kind: str) -> None:
+    async def check() -> None:
+        for node in scene.cluster.nodes:
+            if not await has(scene, node, kind):
+                raise NotYet(f"{node.name} lacks the {kind}")
+
+    await scene.cluster.insist(check)
+
+
+async def send(client: AsyncConnection, *words: Word) -> Reply:
+    return (await client.pipeline([words]))[0]
+
+
+@pytest.mark.parametrize("kind", CHANGES)
+def test_all_nodes_have_a_change_when_it_is_acknowledged(kind: str) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await drop_links(scene.cluster)
+        began = trio.current_time()
+        await client.call(*CHANGES[kind][0])
+        assert trio.current_time() - began < 0.5
+        for node in scene.cluster.nodes:
+            assert await has(scene, node, kind)
+            assert get_machine(node).catalog.definitions.entries or kind == "index"
+
+    play(scenario, SPARSE)
+
+
+@pytest.mark.parametrize("kind", ["user", "directive", "library"])
+def test_a_shard_that_is_down_and_a_restart_of_everything_miss_nothing(kind: str) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        cluster = scene.cluster
+        for node in cluster.first:
+            node.crash(power=False)
+        await trio.sleep(5)
+        await client.call(*CHANGES[kind][0])
+        for process in (*cluster.second, cluster.sentinel):
+            process.crash(power=True)
+        cluster.sentinel.start()
+        cluster.repair()
+        await await_everywhere(scene, kind)
+
+    play(scenario, "cluster-require-full-coverage no")
+
+
+@pytest.mark.parametrize("kind", CHANGES)
+def test_without_sentinels_a_change_is_refused_and_has_no_effect(kind: str) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        scene.cluster.sentinel.crash(power=False)
+        await trio.sleep(3)
+        reply = await send(client, *CHANGES[kind][0])
+        assert isinstance(reply, ErrorReply)
+        assert "no majority of sync-sentinels" in reply.text
+        assert await client.call("SET", KEY, 1) == b"OK"
+        scene.cluster.sentinel.start()
+        await trio.sleep(12)
+        assert not any([await has(scene, node, kind) for node in scene.cluster.nodes])
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("kind", ["user", "directive"])
+def test_a_change_that_the_sentinels_miss_is_unconfirmed_and_completed(kind: str) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        definitions = get_machine(scene.master).catalog.definitions
+        crash = partial(scene.cluster.sentinel.crash, power=False)
+        scene.cluster.when(scene.master, lambda: bool(definitions.proposals), crash)
+        assert (await send(client, *CHANGES[kind][0])).code == "UNCONFIRMED"
+        scene.cluster.sentinel.start()
+        await await_everywhere(scene, kind)
+
+    play(scenario)
+
+
+def test_a_library_survives_the_master_that_proposes_it() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        definitions = get_machine(scene.master).catalog.definitions
+        killed = scene.cluster.when(scene.master, lambda: bool(definitions.proposals), scene.kill)
+        assert await client.call(*CHANGES["library"][0]) == b"shop"
+        assert killed.is_set()
+        assert all([await has(scene, node, "library") for node in scene.cluster.nodes[1:]])
+
+    play(scenario)
+
+
+def test_concurrent_changes_of_a_user_all_take_effect_once() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        async def add_selector(node: Process, pattern: str) -> None:
+            with scene.connect(node) as router:
+                await router.call("HELLO", 2, "PROXY")
+                while (reply := await send(router, "ACL", "SETUSER", "app", pattern)) != b"OK":
+                    assert reply.code == "TRYAGAIN"
+
+        async with trio.open_nursery() as nursery:
+            for number in range(6):
+                node = scene.cluster.shards[number % 2][0]
+                nursery.start_soon(add_selector, node, f"(~key{number})")
+        await client.call("ACL", "SETUSER", "app", "on")
+        for node in scene.cluster.nodes:
+            line = (await scene.cluster.call(node, "ACL", "LIST"))[0]
+            assert [line.count(b"key%d" % number) for number in range(6)] == [1] * 6
+
+    play(scenario)
+
+
+def test_settings_in_a_transaction_reach_all_nodes() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        kinds = ("user", "directive", "library")
+        await client.pipeline([("MULTI",), *(CHANGES[kind][0] for kind in kinds), ("EXEC",)])
+        for node in scene.cluster.nodes:
+            assert all([await has(scene, node, kind) for kind in kinds])
+
+    play(scenario)
+
+
+def test_the_catalog_does_not_undo_a_library_of_a_cluster_client() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        cluster = scene.cluster
+        await client.call("FUNCTION", "LOAD", CODE % 1)
+        for master, _ in cluster.shards:
+            await cluster.call(master, "FUNCTION", "DELETE", "shop")
+            await trio.sleep(1)
+            await cluster.call(master, "FUNCTION", "LOAD", CODE % 2)
+            await trio.sleep(1)
+        assert await cluster.call(scene.master, "CLUSTER", "SETTINGS") == []
+        scene.kill()
+        assert [await client.call("FCALL", "price", 1, key) for key in (KEY, OTHER_KEY)] == [2, 2]
+        await client.call("FUNCTION", "LOAD", "REPLACE", CODE % 3)
+        assert [await client.call("FCALL", "price", 1, key) for key in (KEY, OTHER_KEY)] == [3, 3]
+        await client.call("FUNCTION", "FLUSH")
+        assert await cluster.call(cluster.second[0], "FUNCTION", "LIST") == []
+
+    play(scenario)
+
+
+def test_an_edited_file_overrides_only_the_entries_before_it() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        async def read(name: str) -> Reply:
+            await scene.cluster.settle()
+            await await_catalog(scene.cluster)
+            return (await scene.cluster.call(scene.replica, "CONFIG", "GET", name))[1]
+
+        await client.call("CONFIG", "SET", "lfu-log-factor", 7, "maxmemory-samples", 7)
+        extend_config(scene.replica, ["lfu-log-factor 8"])
+        for _ in range(2):
+            await trio.sleep(2)
+            scene.replica.crash(power=False)
+            scene.cluster.repair()
+            assert [await read("lfu-log-factor"), await read("maxmemory-samples")] == [b"8", b"7"]
+        await client.call("CONFIG", "SET", "lfu-log-factor", 7)
+        assert await read("lfu-log-factor") == b"7"
+
+    play(scenario)
+
+
+def test_a_node_that_starts_serves_no_data_before_it_has_the_users() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        cluster = scene.cluster
+        await client.call(*CHANGES["user"][0])
+        await trio.sleep(2)
+        for process in (scene.replica, cluster.sentinel):
+            process.crash(power=False)
+        cluster.repair()
+        await trio.sleep(1)
+        assert "users come first" in (await cluster.route(scene.replica, "DBSIZE")).text
+        cluster.sentinel.start()
+        await cluster.order(scene.replica, "DBSIZE")
+        assert await has(scene, scene.replica, "user")
+
+    play(scenario)
+
+
+def test_a_catalog_that_anyone_can_use_gets_no_password_and_creates_no_user() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        cluster, closed = scene.cluster, scene.cluster.second[1]
+        await client.call("CONFIG", "SET", "masterauth", "hidden")
+        assert await cluster.call(closed, "CONFIG", "GET", "masterauth") == [
+            b"masterauth",
+            b"hidden",
+        ]
+        assert await cluster.call(scene.master, "CLUSTER", "SETTINGS") == []
+        await cluster.call(closed, "ACL", "SETUSER", "default", "-keys")
+        await client.call(*CHANGES["user"][0])
+        await await_catalog(cluster)
+        assert not await has(scene, closed, "user")
+
+    play(scenario)
+
+
+def test_a_full_catalog_refuses_growth_but_no_deletion() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        pattern = "~" + "x" * (MAX_DEFINITION_BYTES * 2 // 3)
+        await client.call("ACL", "SETUSER", "first", pattern)
+        assert (await send(client, "ACL", "SETUSER", "second", pattern)).code == "REFUSED"
+        assert await client.call("ACL", "DELUSER", "first") == 1
+        assert await client.call("ACL", "SETUSER", "second", "on") == b"OK"
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_evalsha_finds_a_script_at_the_router_or_another_master(in_transaction: bool) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        async def run(key: bytes) -> Reply:
+            request = ("EVALSHA", DIGEST, 1, key)
+            if not in_transaction:
+                return await send(client, *request)
+            *_, (count, reply) = await client.pipeline(
+                [("MULTI",), ("RPUSH", b"{%b}log" % key, 1), request, ("EXEC",)]
+            )
+            assert count == await client.call("DEL", b"{%b}log" % key) == 1
+            return reply
+
+        assert (await run(KEY)).code == "NOSCRIPT"
+        await scene.cluster.call(scene.cluster.second[0], "EVAL", SCRIPT, 0)
+        assert await run(KEY) == 7
+        await client.call("SCRIPT", "FLUSH")
+        assert (await run(OTHER_KEY)).code == "NOSCRIPT"
+        assert await client.call("EVAL", SCRIPT, 1, KEY) == 7
+        scene.kill()
+        await scene.cluster.wait_until(partial(is_recorded, scene.replica))
+        assert await run(KEY) == 7
+
+    play(scenario)
+
+
+def test_a_denied_script_cannot_be_run_by_its_digest() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.call("ACL", "SETUSER", "app", "on", ">pass", "~*", "+@all", "-eval", "-script")
+        await client.call("AUTH", "app", "pass")
+        assert (await send(client, "EVAL", SCRIPT, 1, KEY)).code == "NOPERM"
+        for request in (("EVAL", SCRIPT, 1, KEY), ("SCRIPT", "LOAD", SCRIPT)):
+            await client.pipeline([("MULTI",), request, ("EXEC",)])
+        assert (await send(client, "EVALSHA", DIGEST, 1, KEY)).code == "NOSCRIPT"
+
+    play(scenario)
