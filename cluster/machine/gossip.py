@@ -269,7 +269,9 @@ class GossipProtocol:
         if node is not None and type == message.PING:
             node.ping_sent = machine.now
         packet = self.packet(type)
-        if node is None or not machine.catalog.view.is_quiet(node):
+        # A node that joins a large cluster would link to each node that it hears of.
+        is_large = machine.catalog.links.is_sparse and machine.catalog.links.is_large
+        if not is_large and (node is None or not machine.catalog.view.is_quiet(node)):
             packet.gossip = self._choose_gossip(node)
         if node is not None and node.flags & EXTENSIONS:
             self._add_extensions(packet, node)

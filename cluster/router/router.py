@@ -109,6 +109,7 @@ class Router(Component):
         add_server_handlers(handlers, broadcasting)
         clients = ClusterClients(handlers, dispatcher, self._peers, self._start)
         broadcasting.observers[b"acl|deluser"] = clients.disconnect_users
+        broadcasting.observers[b"script|flush"] = clients.flush_scripts_elsewhere
         self._monitoring = Monitoring(handlers, dispatcher, self._peers, scripts, self._start)
         affinity = self.coordination.affinity
         self._colocation = Colocation(dispatcher, self.discovery, affinity, self._start)
@@ -252,6 +253,7 @@ class Router(Component):
     async def run(self) -> None:
         async with trio.open_nursery() as self._nursery:
             self._nursery.start_soon(self.discovery.run)
+            self._nursery.start_soon(self.discovery.successors.run)
             self._start(self._peers.run)
             self._nursery.start_soon(self._identify_masters)
             try:

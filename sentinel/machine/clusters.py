@@ -280,8 +280,9 @@ class ClusterMonitor:
             self.poller.refresh_soon(cluster)
         for shard in changes.removed:
             self._remove_shard(cluster, shard)
+        failing = [each for each in cluster.masters(machine.state) if each.flags]
         for shard in cluster.registry.shards.values():
-            self._follow_shard(cluster, shard)
+            self._follow_shard(cluster, shard, failing)
         self._emit_slot_changes(cluster, old_slots)
         self.advance_takeovers(cluster)
 
@@ -354,14 +355,16 @@ class ClusterMonitor:
 
     # One shard.
 
-    def _follow_shard(self, cluster: MonitoredCluster, shard: MonitoredShard) -> None:
+    def _follow_shard(
+        self, cluster: MonitoredCluster, shard: MonitoredShard, failing: list[Master]
+    ) -> None:
         machine = self._machine
         node = cluster.topology.nodes.get(shard.master)
         if node is None or not node.port or not node.host:
             return
         master = machine.state.masters.get(shard.name)
         address = self._address(node)
-        if self._is_address_in_failover(cluster, shard, address):
+        if self._is_address_in_failover(failing, shard, address):
             cluster.dirty = True
             return
         if master is None:
@@ -382,7 +385,7 @@ class ClusterMonitor:
         self._follow_replicas(cluster, master, shard)
 
     def _is_address_in_failover(
-        self, cluster: MonitoredCluster, shard: MonitoredShard, address: InstanceAddress
+        self, failing: list[Master], shard: MonitoredShard, address: InstanceAddress
     ) -> bool:
         """Return whether another shard has a failover in progress for a master at this address.
 
@@ -392,7 +395,7 @@ class ClusterMonitor:
             master.name != shard.name
             and master.has(FAILOVER_IN_PROGRESS)
             and master.address.is_same(address)
-            for master in cluster.masters(self._machine.state)
+            for master in failing
         )
 
     def _add_shard(

@@ -41,6 +41,7 @@ Behaviour follows ``sentinel.c`` of Redis 7.2 and the documentation of Redis Sen
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 from ipaddress import ip_address
 from random import Random
 from typing import Final, Literal
@@ -81,6 +82,7 @@ from sentrio.sentinel.machine.state import (
 )
 
 TICK_MS: Final = 100  # the longest time between two ticks, unless all instances are healthy
+MAX_MASTERS_PER_TICK: Final = 8  # of more, the healthy ones are looked at only once per TICK
 STALL_THRESHOLD_MS: Final = 100  # a tick that is later than this marks no instance as down
 TICK_AFTER_STALL_MS: Final = 20  # from such a tick to the next
 
@@ -259,6 +261,7 @@ class SentinelMachine:
         self.crash_after_election = False
         self.crash_after_promotion = False
         self._ticked = 0  # when the last tick ran; 0 before the first
+        self._scanned = 0  # when the last one ran that has looked at all masters
         self.links = Links(self)
         self.monitoring = Monitoring(self)
         self.roles = Roles(self)
@@ -283,8 +286,16 @@ class SentinelMachine:
         self._planned = now + (TICK_AFTER_STALL_MS if self.stalled else period - now % period)
         self.deadline = self._planned
         self._ticked = now
-        self.cluster_monitor.tick()
-        for master in list(self.state.masters.values()):
+        masters = list(self.state.masters.values())
+        if len(masters) > MAX_MASTERS_PER_TICK and 0 <= now - self._scanned < TICK_MS:
+            # A failover asks for ticks every few milliseconds, which the other masters do not need.
+            masters = [each for each in masters if each.flags or not each.link.commands_open]
+            self.wake_at(self._scanned + TICK_MS)
+        else:
+            self._scanned = now
+            self.cluster_monitor.tick()
+            masters = list(self.state.masters.values())
+        for master in masters:
             for instance in list(master.instances()):
                 self.links.maintain(instance)
                 self.monitoring.send_periodic(instance)
@@ -292,7 +303,7 @@ class SentinelMachine:
                     self.links.drop_unresponsive(instance)
                     self.failures.check_subjectively_down(instance)
             self._advance(master)
-        self.steady = self._is_steady()
+        self.steady = self._scanned == now and self._is_steady()
         if not self.steady:
             self.wake_soon()
 
@@ -741,7 +752,10 @@ class SentinelMachine:
         def process(reply: Reply) -> None:
             if instance in link.users:
                 on_reply(reply)
-                self.advance_masters(link)
+                if not isinstance(instance, Peer):
+                    self.advance_masters(link)
+                elif self.state.masters.get(instance.master.name) is instance.master:
+                    self._advance(instance.master)  # all masters share a peer's link
 
         link.pending += 1
         self.driver.send(link, InstanceRequest(instance, argv, process, follows, is_urgent))
@@ -779,6 +793,7 @@ class SentinelMachine:
         return host.lower() == address.host.lower()
 
 
+@lru_cache(maxsize=4096)
 def is_ip(host: str) -> bool:
     """Return whether a host is an IPv4 or IPv6 address and not a name."""
     try:

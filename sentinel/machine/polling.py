@@ -256,11 +256,13 @@ class ViewPoller:
 
     def _follow(self, cluster: MonitoredCluster, instance: Instance) -> None:
         """Merge the views. In a large cluster, the next tick does that for all replies at once."""
-        if len(cluster.views) <= MAX_GOSSIP_VIEWS or instance.has(PROMOTED):
+        if cluster.is_cataloged and len(cluster.topology.nodes) > MAX_GOSSIP_VIEWS:
+            self._monitor.advance_takeovers(cluster)  # the topology does not come from views
+        elif len(cluster.views) <= MAX_GOSSIP_VIEWS or instance.has(PROMOTED):
             self._monitor.follow(cluster)
-        else:
-            cluster.dirty = True
-            self._machine.wake_soon()
+            return
+        cluster.dirty = True
+        self._machine.wake_soon()
 
     def _log_error(self, cluster: MonitoredCluster, instance: Instance, reply: Reply) -> None:
         """Log a node's error reply, but only once while it stays the same."""

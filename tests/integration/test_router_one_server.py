@@ -464,6 +464,19 @@ def test_a_script_of_eval_is_known_to_all_masters(client: Client) -> None:
     assert [get_error(client("EVALSHA", digest, 1, key))[:8] for key in KEYS] == [b"NOSCRIPT"] * 3
 
 
+def test_other_routers_forget_flushed_scripts(client: Client, other_router: RouterProcess) -> None:
+    with Client(other_router) as other:
+        digest = other("SCRIPT", "LOAD", "return 8")
+        assert isinstance(digest, bytes)
+        assert client("SCRIPT", "FLUSH") == OK
+
+        def is_forgotten() -> bool:
+            client("SCRIPT", "FLUSH")  # an EVALSHA that came too early has loaded it again
+            return isinstance(other("EVALSHA", digest, 0), Error)
+
+        wait_until(is_forgotten, "the flush")
+
+
 def test_a_relative_change_of_a_user_runs_once(cluster: Cluster, client: Client) -> None:
     assert client("ACL", "SETUSER", "once", ">a", ">b") == OK
     assert client("ACL", "SETUSER", "once", "<a", "(+get ~x)") == OK

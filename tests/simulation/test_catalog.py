@@ -19,6 +19,7 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import SLOTS
+from tests.simulation.test_exactly_once import Scene
 from tests.simulation.two_shards import (
     SLOT,
     STILL_KEYS,
@@ -213,6 +214,22 @@ def test_a_subscriber_gets_the_first_message_from_a_node_without_a_link() -> Non
             await subscriber.call("SUBSCRIBE", "news")
             await cluster.call(cluster.first[0], "PUBLISH", "news", STILL_KEYS[0])
             assert await subscriber.read() == [b"message", b"news", STILL_KEYS[0]]
+
+    run_scenario(scenario, SPARSE)
+
+
+def test_a_router_finds_a_promoted_replica_that_the_other_shards_do_not_know() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        await await_catalog(cluster)
+        scene = Scene(cluster)
+        scene.router.start()
+        await cluster.order(scene.router, "DBSIZE")
+        await drop_links(cluster)
+        for node in cluster.first:  # one of these nodes is the one that the router asks
+            scene.simulation.lose(node.host, cluster.sentinel.host)
+        cluster.second[0].crash(power=False)
+        with scene.connect() as client, trio.fail_after(0.15):
+            assert await client.call("SET", OTHER_KEY, 1) == b"OK"
 
     run_scenario(scenario, SPARSE)
 

@@ -240,11 +240,48 @@ def test_a_catalog_that_anyone_can_use_gets_no_password_and_creates_no_user() ->
     play(scenario)
 
 
+def test_a_change_that_the_catalog_does_not_get_removes_the_outdated_entry() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.call(*CHANGES["user"][0])
+        await client.call("ACL", "SETUSER", "default", "-keys")  # which ends the trust
+        assert await client.call("ACL", "DELUSER", "app") == 1
+        assert not any([await has(scene, node, "user") for node in scene.cluster.nodes])
+        entries = get_machine(scene.master).catalog.definitions.entries
+        await scene.cluster.wait_until(lambda: list(entries) == [("user", b"default")])
+
+    play(scenario)
+
+
+def test_an_edit_of_the_default_user_removes_its_entry() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.call("ACL", "SETUSER", "default", "on")
+        await trio.sleep(2)
+        extend_config(scene.replica, ["user default on nopass ~* &* +@all skip-sanitize-payload"])
+        scene.replica.crash(power=False)
+        scene.cluster.repair()
+        entries = get_machine(scene.master).catalog.definitions.entries
+        await scene.cluster.wait_until(lambda: not entries)
+
+    play(scenario)
+
+
+def test_a_library_is_unconfirmed_while_a_master_lacks_it() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        hosts = [node.host for node in scene.cluster.second]
+        scene.simulation.cut(hosts, [scene.cluster.sentinel.host])
+        assert (await send(client, *CHANGES["library"][0])).code == "UNCONFIRMED"
+        scene.cluster.repair()
+        await await_everywhere(scene, "library")
+
+    play(scenario)
+
+
 def test_a_full_catalog_refuses_growth_but_no_deletion() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         pattern = "~" + "x" * (MAX_DEFINITION_BYTES * 2 // 3)
         await client.call("ACL", "SETUSER", "first", pattern)
         assert (await send(client, "ACL", "SETUSER", "second", pattern)).code == "REFUSED"
+        assert (await send(client, "ACL", "DELUSER", pattern)).code == "REFUSED"
         assert await client.call("ACL", "DELUSER", "first") == 1
         assert await client.call("ACL", "SETUSER", "second", "on") == b"OK"
 
@@ -267,7 +304,8 @@ def test_evalsha_finds_a_script_at_the_router_or_another_master(in_transaction: 
         assert (await run(KEY)).code == "NOSCRIPT"
         await scene.cluster.call(scene.cluster.second[0], "EVAL", SCRIPT, 0)
         assert await run(KEY) == 7
-        await client.call("SCRIPT", "FLUSH")
+        flush = ("SCRIPT", "FLUSH")
+        await client.pipeline([("MULTI",), flush, ("EXEC",)] if in_transaction else [flush])
         assert (await run(OTHER_KEY)).code == "NOSCRIPT"
         assert await client.call("EVAL", SCRIPT, 1, KEY) == 7
         scene.kill()

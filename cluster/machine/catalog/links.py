@@ -39,6 +39,11 @@ class LinkPolicy:
         self._shards: set[str] = set()  # those whose nodes this one needs
 
     @property
+    def is_large(self) -> bool:
+        """Whether this node knows more nodes than `cluster-mesh-limit`."""
+        return len(self._state.nodes) > self._machine.settings.mesh_limit
+
+    @property
     def is_hub(self) -> bool:
         """Whether this node links to all others, although they do not link to each other."""
         return self.is_sparse and self._machine.now < self._hub_until
@@ -50,7 +55,7 @@ class LinkPolicy:
         view = machine.catalog.view
         # A node that is joining does not know the size of the cluster yet.
         self.is_sparse = (
-            (len(state.nodes) > machine.settings.mesh_limit or not view.lists(machine.myself))
+            (self.is_large or not view.lists(machine.myself))
             and machine.catalog.is_binding
             and all(node.in_handshake or view.takes_part(node) for node in state.others())
         )

@@ -86,8 +86,8 @@ class CatalogedMetadata:
 
     def check_room(self, revision: Revision) -> None:
         """Raise ReplyError if a revision is too large for the catalog."""
-        if self.is_in_use and (growth := len(revision.encode()) - len(self.revision.encode())) > 0:
-            self._sharing.check_room(growth)
+        if self.is_in_use:
+            self._sharing.check_room(len(revision.encode()) - len(self.revision.encode()))
 
     async def propose(self, revision: Revision) -> None:
         """Return once the catalog has a revision or a rival of it. Raises Unavailable."""

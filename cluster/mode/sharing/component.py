@@ -106,10 +106,9 @@ class Sharing(TaskComponent):
 
     # Proposing.
 
-    def prepare(self, session: Session, argv: list[bytes], *, grows: bool) -> bool:
+    def prepare(self, session: Session, argv: list[bytes], growth: int) -> bool:
         """Return whether a router's change may run now, or else postpone it. Raises ReplyError."""
-        if grows:
-            self.check_room(sum(map(len, argv)))
+        self.check_room(growth)
         if self._cluster.changes.prepare(session):
             return True
         assert session.running is not None
@@ -118,7 +117,7 @@ class Sharing(TaskComponent):
 
     def check_room(self, size: int) -> None:
         """Raise ReplyError unless the definitions may grow by that many bytes."""
-        if self.definitions.size + size > MAX_DEFINITION_BYTES:
+        if size > 0 and self.definitions.size + size > MAX_DEFINITION_BYTES:
             raise ReplyError(refusals.CATALOG_IS_FULL)
 
     def make_stamp(self, key: Key) -> int:

@@ -10,6 +10,7 @@ removed from the catalog, whose code would be outdated.
 
 from __future__ import annotations
 
+import contextlib
 import json
 from collections.abc import Callable
 from functools import partial
@@ -19,9 +20,11 @@ from sentrio.cluster.machine.catalog.definitions import LIBRARY, Definition, Pro
 from sentrio.cluster.mode.sharing.scope import LIBRARY_CHANGES, NOTHING
 from sentrio.cluster.mode.transactions.scratch import make_session
 from sentrio.node.config.syntax import decode
-from sentrio.node.engine.command import DENYOOM, Command
+from sentrio.node.engine.command import Command
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.protocol.resp import NO_REPLY, Reply, ReplyError
+from sentrio.node.rdb.format import RdbError
+from sentrio.node.rdb.payload import DumpError, load_libraries
 from sentrio.node.scripting.libraries import parse_library_shebang
 
 if TYPE_CHECKING:
@@ -63,7 +66,11 @@ class SharedLibraries(Component):
         return MAX_IDLE_SECONDS
 
     def _list_code(self) -> dict[bytes, bytes]:
-        return {parse_library_shebang(code)[0]: code for code in self.engine.keyspace.libraries}
+        found = {}
+        for code in self.engine.keyspace.libraries:
+            with contextlib.suppress(ReplyError):  # a file may have a library of another engine
+                found[parse_library_shebang(code)[0]] = code
+        return found
 
     # Changes at this node.
 
@@ -79,7 +86,7 @@ class SharedLibraries(Component):
         if ctx.is_replaying or not self._cluster.state.myself.slot_count:
             return handler(ctx, argv)
         is_shared = ctx.is_proxy and not ctx.in_exec and sharing.scope != NOTHING
-        if is_shared and not sharing.prepare(ctx, argv, grows=bool(command.flags & DENYOOM)):
+        if is_shared and not sharing.prepare(ctx, argv, _measure_growth(command, argv)):
             return NO_REPLY
         before = self._list_code()
         reply = handler(ctx, argv)
@@ -193,3 +200,11 @@ class SharedLibraries(Component):
             self.engine.log.warning("Ignoring the malformed stamps of function libraries")
 
     replay = restore
+
+
+def _measure_growth(command: Command, argv: list[bytes]) -> int:
+    """Return roughly how many bytes a request adds to the catalog."""
+    if command.name == b"function|restore":
+        with contextlib.suppress(DumpError, RdbError):  # the command itself reports these
+            return sum(map(len, load_libraries(argv[2], verify_checksum=False)))
+    return len(argv[-1]) if command.name == b"function|load" else 0

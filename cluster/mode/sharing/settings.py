@@ -11,7 +11,14 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.machine.catalog.definitions import DIRECTIVE, USER, Definition, Key, Proposal
+from sentrio.cluster.machine.catalog.definitions import (
+    DIRECTIVE,
+    ENTRY_OVERHEAD_BYTES,
+    USER,
+    Definition,
+    Key,
+    Proposal,
+)
 from sentrio.cluster.mode.sharing.baseline import Baseline
 from sentrio.cluster.mode.sharing.scope import (
     EVERYTHING,
@@ -73,6 +80,12 @@ class SharedSettings(Component):
                 )
         self._baseline = Baseline(self._server, self._cluster.state.myself.name)
         self._stamps = self._baseline.load()
+        # A node that joins later has no record of the edit, and would get the former password.
+        self._removals = [
+            Proposal(key, stamp, None, stamp)
+            for key, stamp in self._stamps.items()
+            if key in (REQUIREPASS, (USER, DEFAULT))
+        ]
         if self._baseline.has_users and self._sharing.scope != NOTHING:
             timeout_ns = self.engine.config.integer("cluster-node-timeout") * 1_000_000
             self._refusing_until_ns = self.engine.clock.monotonic_ns() + timeout_ns
@@ -103,19 +116,17 @@ class SharedSettings(Component):
         sharing = self._sharing
         scope = sharing.scope if ctx.is_proxy else NOTHING
         is_awaited = is_shared(command, argv, scope)
-        if is_awaited and not sharing.prepare(ctx, argv, grows=command.name != b"acl|deluser"):
+        if is_awaited and not sharing.prepare(ctx, argv, self._measure_growth(command, argv)):
             return NO_REPLY
         reply = handler(ctx, argv)
         changes = record(argv)
-        for key in [key for key in changes if key[0] == DIRECTIVE]:
-            if not is_shared_directive(decode(key[1]), scope):
-                del changes[key]
         if REQUIREPASS in changes:
             changes |= self._record_users([DEFAULT])
-        if scope == NOTHING or not changes:
+        changes = self._restrict(changes, scope) if ctx.is_proxy else {}
+        if not changes:
             return reply
-        # ACL SETUSER is relative to the user's rules, so these must not have changed meanwhile.
-        is_relative = command.name == b"acl|setuser"
+        # The outcome depends on the user's rules, so these must not have changed meanwhile.
+        is_relative = is_awaited and command.name in USER_CHANGES
         proposals = []
         for key, content in changes.items():
             stamp = self._stamps[key] = sharing.make_stamp(key)
@@ -127,14 +138,36 @@ class SharedSettings(Component):
         outcome = partial(self._find_outcome, proposals, is_relative, reply)
         return self._cluster.changes.await_outcome(ctx, argv, outcome, reply)
 
+    def _measure_growth(self, command: Command, argv: list[bytes]) -> int:
+        """Return roughly how many bytes a request adds to the catalog."""
+        words = argv[2:]
+        if command.name == b"acl|deluser":
+            words = [name for name in words if name not in self.engine.users.named]
+        return sum(ENTRY_OVERHEAD_BYTES + len(word) for word in words)
+
+    def _restrict(self, changes: dict[Key, bytes | None], scope: str) -> dict[Key, bytes | None]:
+        """Remove the entries whose new contents are not shared, or restarts would restore them."""
+        has_password = REQUIREPASS in changes and scope != EVERYTHING
+        restricted: dict[Key, bytes | None] = {}
+        for key, content in changes.items():
+            if key[0] == DIRECTIVE:
+                is_stored = is_shared_directive(decode(key[1]), scope)
+            else:
+                is_stored = scope != NOTHING and not has_password
+            if is_stored or key in self._sharing.definitions.entries:
+                restricted[key] = content if is_stored else None
+        return restricted
+
     def _find_outcome(self, proposals: list[Proposal], is_relative: bool, reply: Reply) -> Reply:
         """Return the reply to a change, or NO_REPLY while the sentinels have not decided on it."""
         definitions = self._sharing.definitions
         if not set(proposals).isdisjoint(definitions.proposals):
             return NO_REPLY
-        stamp = definitions.find_stamp(proposals[0].key)
-        is_included = stamp >= proposals[0].stamp and self._sharing.has_made(stamp)
-        return OVERTAKEN if is_relative and not is_included else reply
+        for proposal in proposals if is_relative else ():
+            stamp = definitions.find_stamp(proposal.key)
+            if stamp < proposal.stamp or not self._sharing.has_made(stamp):
+                return OVERTAKEN
+        return reply
 
     def _record_directives(self, argv: list[bytes]) -> dict[Key, bytes | None]:
         config = self.engine.config
@@ -164,6 +197,9 @@ class SharedSettings(Component):
         definitions = self._sharing.definitions
         if self._reviewed == definitions.version:
             return False
+        removals, self._removals = self._removals, []
+        if removals:
+            self._sharing.propose(removals)
         entries = definitions.select(DIRECTIVE, USER)
         proposed = {each.key for each in definitions.proposals}
         self._stamps = {

@@ -11,7 +11,7 @@ Servers that do not answer are left out.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -221,6 +221,16 @@ class ClusterClients:
                 await self._ask_routers(client, [b"CLIENT", b"KILL", b"USER", user])
         except ErrorReply:
             pass  # without this right, the nodes still refuse those clients' requests
+
+    def flush_scripts_elsewhere(self, client: Client, argv: list[bytes], wire: bytes) -> None:
+        """Repeat SCRIPT FLUSH at the other routers, which keep scripts for EVALSHA, too."""
+
+        async def repeat() -> None:
+            with suppress(ErrorReply):
+                await self._ask_routers(client, argv)
+
+        if wire[0] != ERROR and not client.session.is_proxy:
+            self._start(repeat)
 
     # Other servers.
 

@@ -251,7 +251,7 @@ class ScriptPlans:
         checks = [
             execution.make(CHECK, [argv[0], argv[1], b"0"], slot)
             for slot, master in self._dispatcher.masters()
-            if not master.is_failed
+            if not (master.is_failed or master.is_lost or master.silent_since_ns)
         ]
         yield from execution.run(checks)
         found = [check.reply for check in checks if check.reply[0] != ERROR]

@@ -165,9 +165,8 @@ class Broadcasting:
             self._reply(broadcast, wire)
 
     async def _reply_when_followed(self, broadcast: _Broadcast, wire: bytes) -> None:
-        is_settled = await await_catalog(self._discovery, self._dispatcher.list_nodes())
-        # For other changes, the node itself has waited for the sentinels.
-        if not is_settled and broadcast.call.command.name in LIBRARY_CHANGES:
+        # For other changes than those of libraries, the node itself has waited for the sentinels.
+        if not await self._await_nodes() and broadcast.call.command.name in LIBRARY_CHANGES:
             wire = encode_error(refusals.CATALOG_UNCONFIRMED)
         self._reply(broadcast, wire)
         self._dispatcher.flush()
@@ -177,6 +176,7 @@ class Broadcasting:
     ) -> None:
         """Bring the settings that a transaction has changed to all nodes, then call ``then``."""
         dispatcher = self._dispatcher
+        dispatcher.expire_topology()
         for queued in settings:
             command, argv = queued.command, queued.argv
             if concerns_all_nodes(command, argv) and not self.broadcasts.is_shared(command, argv):
@@ -189,11 +189,23 @@ class Broadcasting:
             then()
 
     async def _call_when_followed(self, then: Callable[[], None]) -> None:
-        await await_catalog(self._discovery, self._dispatcher.list_nodes())
+        await self._await_nodes()
         then()
+
+    async def _await_nodes(self) -> bool:
+        """Wait for the nodes to follow the catalog. Return whether all have done so in time."""
+        lagging = await await_catalog(self._discovery, self._dispatcher.list_nodes())
+        if lagging:
+            self._dispatcher.engine.log.warning(
+                f"A change has not reached {', '.join(map(str, lagging))} in time. Check that they "
+                "reach their sync-sentinels."
+            )
+        return not lagging
 
     def _reply(self, broadcast: _Broadcast, wire: bytes) -> None:
         name, argv = broadcast.call.command.name, broadcast.call.argv
+        if changes_settings(broadcast.call.command):
+            self._dispatcher.expire_topology()
         rewrite_reply = self.reply_filters.get(name)
         reply = wire if rewrite_reply is None else rewrite_reply(argv, wire)
         broadcast.batch.fulfill(broadcast.index, reply)

@@ -43,6 +43,7 @@ class CrossSlotRequests:
         self._dispatcher = coordination.dispatcher
         handlers |= dict.fromkeys((*SCRIPTS, b"sort", b"sort_ro"), self.route)
         handlers |= dict.fromkeys((*FLUSHES, b"bgsave"), self.route_barrier)
+        handlers[b"script|flush"] = partial(self._flush_scripts, broadcasting)
         broadcasting.reply_filters |= {
             b"script|load": self._note_load,
             b"script|flush": self._note_flush,
@@ -72,6 +73,12 @@ class CrossSlotRequests:
             request.may_share = False
             client.send(request)
         return NO_REPLY
+
+    def _flush_scripts(self, broadcasting: Broadcasting, client: Client, call: Call) -> Reply:
+        if not client.session.is_proxy:
+            return broadcasting.broadcast(client, call)
+        self.scripts.forget_all()  # the router that sends this has flushed the nodes
+        return OK
 
     def choose_slot(self, command: Command, argv: list[bytes], slot: int) -> int:
         """Return a slot of the node that should execute a request, NO_SLOT, or MULTI_SLOT.

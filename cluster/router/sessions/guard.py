@@ -38,7 +38,7 @@ ORDERED: Final = frozenset((*SCRIPTS, b"exec", b"sort", b"sort_ro"))
 PEER_COMMANDS: Final = frozenset(
     (
         *(b"client|kill", b"client|list", b"client|pause", b"client|unblock", b"client|unpause"),
-        *(b"hello", b"monitor", b"reset"),
+        *(b"hello", b"monitor", b"reset", b"script|flush"),
     )
 )
 

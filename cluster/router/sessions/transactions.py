@@ -270,6 +270,8 @@ class _ExecReceiver(Receiver):
         for queued in self._plan.queue if wire[0] == ARRAY and wire not in NULLS else ():
             if is_setting(queued.command):
                 settings.append(queued)
+                if queued.command.name == b"script|flush":
+                    self._router.scripts.forget_all()
             elif queued.command.name in EVALS:
                 self._router.scripts.remember(queued.argv[1])
         if settings:

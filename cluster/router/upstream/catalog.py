@@ -17,26 +17,27 @@ MAX_POLL_SECONDS: Final = 0.1
 FOLLOW_TIMEOUT_SECONDS: Final = 3.0
 
 
-async def await_catalog(discovery: Discovery, nodes: list[UpstreamNode]) -> bool:
+async def await_catalog(discovery: Discovery, nodes: list[UpstreamNode]) -> list[UpstreamNode]:
     """Return when all nodes that answer have applied the same changes, or after a timeout.
 
-    The result is False if a node was still proposing a change then, or could not apply one.
+    The result has the nodes that still lack a change then, or have one that the catalog lacks.
     """
     began = trio.current_time()
     target = 0  # the latest epoch at the first moment without pending changes
     while True:
         states = await _ask(discovery, nodes)
-        is_pending = any(pending for _, pending in states.values())
-        if not target and not is_pending:
-            target = max((epoch for epoch, _ in states.values()), default=1)
-        nodes = [
+        latest = max((epoch for epoch, _ in states.values()), default=0)
+        if not target and not any(is_pending for _, is_pending in states.values()):
+            target = latest
+        lagging = [
             node
-            for node, (epoch, pending) in states.items()
-            if not target or epoch < target or pending
+            for node, (epoch, is_pending) in states.items()
+            if is_pending or epoch < (target or latest)
         ]
         waited = trio.current_time() - began
-        if not nodes or waited > FOLLOW_TIMEOUT_SECONDS:
-            return not is_pending
+        if not lagging or waited > FOLLOW_TIMEOUT_SECONDS:
+            return lagging
+        nodes = lagging if target else list(states)
         await trio.sleep(min(max(waited / 2, MIN_POLL_SECONDS), MAX_POLL_SECONDS))
 
 

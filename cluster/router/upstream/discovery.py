@@ -23,6 +23,7 @@ from sentrio.cluster.router.upstream.probe import (
     NotSentrio,
     UpstreamProbe,
 )
+from sentrio.cluster.router.upstream.successors import Successors
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.errors import Unreachable
@@ -40,6 +41,7 @@ MIN_REFRESH_INTERVAL_SECONDS: Final = 0.05
 # After a quiet time, this many refreshes may follow at a shorter interval. They cover a failover.
 BURST_REFRESHES: Final = 25
 BURST_INTERVAL_SECONDS: Final = 0.01
+REFRESH_SECONDS_PER_NODE: Final = 0.001  # a lower limit for both, since a view has all nodes
 QUIET_SECONDS: Final = 0.25
 AUTH_CHECK_INTERVAL_SECONDS: Final = (
     1.0  # minimum interval between checks whether the nodes require a password
@@ -92,10 +94,12 @@ class Discovery:
         self.known = trio.Event()  # set once the cluster has answered
         self._password_listener = password_listener
         self._auth_check_due = -math.inf
+        self.successors = Successors(dispatcher, self.find_probe)
 
     def refresh_soon(self) -> None:
         """Schedule an early refresh, because a redirect or failure suggests a stale slot map."""
         self._refresh_requested.set()
+        self.successors.search()
 
     def log_in(self, credentials: Credentials, default_password: str | None) -> None:
         """Use other credentials for all connections from now on.
@@ -156,6 +160,7 @@ class Discovery:
                     self._refresh_requested = trio.Event()
                     is_burst = burst < BURST_REFRESHES
                     interval = BURST_INTERVAL_SECONDS if is_burst else MIN_REFRESH_INTERVAL_SECONDS
+                    interval = max(interval, len(self._lines) * REFRESH_SECONDS_PER_NODE)
                     await self._pause(ended + interval)
         finally:
             for probe in self._probes.values():
@@ -289,8 +294,8 @@ class Discovery:
         failed = {line.id for line in lines if "fail" in line.flags}
         if not view.has_majority():
             failed |= {line.id for line in lines if line.is_failing and line.id not in answering}
-        owners: list[UpstreamNode | None] = [None] * SLOTS
         found: dict[str, UpstreamNode] = {}  # by ID
+        ranges: list[tuple[int, int, UpstreamNode]] = []
         for first, last, nodes in parse_slot_map(reply, asked.host):
             for address in nodes:
                 if not address.port:
@@ -301,7 +306,11 @@ class Discovery:
                 found[address.node_id] = target
                 self.find_probe(target)
                 if address is nodes[0]:
-                    owners[first : last + 1] = [target] * (last + 1 - first)
+                    ranges.append((first, last, target))
+        self.successors.note_view(lines, found)
+        owners: list[UpstreamNode | None] = [None] * SLOTS
+        for first, last, target in ranges:
+            owners[first : last + 1] = [self.successors.resolve(target)] * (last + 1 - first)
         unlisted = self._find_unlisted(asked, view, found, failed)
         dispatcher.slotless_masters = {
             target: dispatcher.slotless_masters.get(target, False)

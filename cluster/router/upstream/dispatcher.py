@@ -675,6 +675,10 @@ class Dispatcher(PoolDriver):
             return False
         return self.engine.ended_ns - self._refreshed_ns < MAX_TOPOLOGY_AGE_NS
 
+    def expire_topology(self) -> None:
+        """Have the next broadcast wait for a refresh, since ``sharing`` may have changed."""
+        self._refreshed_ns = 0
+
     def refresh(self, callback: Callable[[], None]) -> None:
         """Refresh the slot map, then call ``callback``, even if no node has answered."""
         self.refresh_waiters.append(callback)

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 TIMEOUT_SECONDS: Final = 1.0
-MAX_EXTRA_TIMEOUT_SECONDS: Final = 2.0  # after a slow or missing answer
+MAX_EXTRA_TIMEOUT_SECONDS: Final = 8.0  # after a slow or missing answer
 NOT_SENTRIO: Final = "Only Sentrio's sentinels can store an in-sync set."
 
 R = TypeVar("R")
