@@ -151,6 +151,7 @@ CORE = [
     "sentrio/node/replication/replica.py",
     "sentrio/node/replication/role.py",
     "sentrio/node/replication/stream.py",
+    "sentrio/node/replication/sync/machine/codec.py",
     "sentrio/node/replication/sync/machine/commit.py",
     "sentrio/node/replication/sync/replies.py",
     "sentrio/node/scripting/functions.py",
@@ -181,6 +182,7 @@ CORE = [
     "sentrio/node/structures/*.py",
     "sentrio/node/system/tls_wire.py",
     "sentrio/node/types/*/*.py",
+    "sentrio/sentinel/machine/*.py",
 ]
 # Exceptions from CORE. A component derives from an interpreted class.
 INTERPRETED = ["sentrio/*/*/*/component.py", "sentrio/node/types/*/registration.py"]

@@ -37,7 +37,6 @@ from sentrio.sentinel.config_file import ConfigFile, ConfigReader
 from sentrio.sentinel.connections import OutboundConnections
 from sentrio.sentinel.machine.machine import (
     ConnectionType,
-    Driver,
     InstanceRequest,
     SentinelMachine,
     Timings,
@@ -62,7 +61,7 @@ PAUSE_SECONDS: Final = 0.1  # before the next tick after an unexpected error
 CRASH_CODE: Final = 99
 
 
-class SentinelDriver(Component, Driver):
+class SentinelDriver(Component):
     """Runs the sentinel's state machine, and performs its I/O.
 
     Raises CannotStart if there is no config file, or if it is not writable.

@@ -44,7 +44,7 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 from ipaddress import ip_address
 from random import Random
-from typing import Final, Literal
+from typing import Final, Literal, Protocol
 
 from sentrio.node.protocol.pattern import matches
 from sentrio.node.protocol.resp import Reply
@@ -116,7 +116,7 @@ class InstanceRequest:
         self.is_urgent = is_urgent
 
 
-class Driver:
+class Driver(Protocol):
     """The machine's interface to its environment.
 
     The sentinel process implements it, and so do simulations. No method waits, and none may call
@@ -131,11 +131,9 @@ class Driver:
         machine itself then sends AUTH, CLIENT SETNAME and, on the connection for messages,
         SUBSCRIBE.
         """
-        raise NotImplementedError
 
     def close(self, link: InstanceLink, connection_type: ConnectionType) -> None:
         """Close a connection, and report nothing about it to the machine from now on."""
-        raise NotImplementedError
 
     def send(self, link: InstanceLink, request: InstanceRequest) -> None:
         """Send a request, but not before all state that is unsaved now has been saved.
@@ -143,7 +141,6 @@ class Driver:
         The driver passes each reply to `SentinelMachine.process_reply`, in order. A request gets no
         reply if its connection is lost or closed.
         """
-        raise NotImplementedError
 
     def subscribe(self, link: InstanceLink, argv: Sequence[bytes]) -> None:
         """Send AUTH, CLIENT or SUBSCRIBE on the connection for messages.
@@ -151,18 +148,15 @@ class Driver:
         The driver drops the replies. It passes published messages to
         `SentinelMachine.process_message`.
         """
-        raise NotImplementedError
 
     def local_ip(self, link: InstanceLink) -> str:
         """Return our own IP on the link's connection for commands, or "" if it is not open."""
-        raise NotImplementedError
 
     def resolve(self, host: str) -> str:
         """Return the IP last found for a host name, or "" if there is none. Never waits.
 
         The driver repeats its look-ups in the background.
         """
-        raise NotImplementedError
 
     def emit_event(
         self, level: str, event: str, subject: Instance | MonitoredCluster | None, text: str
@@ -173,19 +167,15 @@ class Driver:
         ``level`` is "debug", "verbose", "notice" or "warning". Events of level "debug" are only
         logged. Those of level "warning" also run the notification script.
         """
-        raise NotImplementedError
 
     def log(self, level: str, text: str) -> None:
         """Write a line to the log that is not an event."""
-        raise NotImplementedError
 
     def run_script(self, path: str, arguments: Sequence[str]) -> None:
         """Queue a run of the client-reconfig-script."""
-        raise NotImplementedError
 
     def crash(self) -> None:
         """Exit at once, without saving (SENTINEL SIMULATE-FAILURE)."""
-        raise NotImplementedError
 
 
 class CommandRefused(Exception):

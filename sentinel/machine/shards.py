@@ -59,7 +59,7 @@ class ShardChanges:
         self.renamed: list[tuple[str, MonitoredShard]] = []  # with the old name
 
     def __bool__(self) -> bool:
-        return any(vars(self).values())
+        return bool(self.added or self.removed or self.replaced or self.renamed)
 
 
 class ShardRegistry:

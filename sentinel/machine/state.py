@@ -9,7 +9,6 @@ in ``sentinel.c`` of Redis 7.2, since SENTINEL MASTERS, REPLICAS and SENTINELS r
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from copy import deepcopy
 from typing import Final
 
 from sentrio.node.protocol.client_addresses import find_client
@@ -171,7 +170,13 @@ class MonitorOptions:
 
     def assign(self, other: MonitorOptions) -> None:
         """Copy all options from another master or cluster."""
-        vars(self).update(deepcopy(vars(other)))
+        self.quorum, self.parallel_syncs = other.quorum, other.parallel_syncs
+        self.down_after, self.reboot_down_after = other.down_after, other.reboot_down_after
+        self.failover_timeout = other.failover_timeout
+        self.auth_user, self.auth_pass = other.auth_user, other.auth_pass
+        self.renamed_commands = dict(other.renamed_commands)
+        self.notification_script = other.notification_script
+        self.client_reconfig_script = other.client_reconfig_script
 
 
 class Instance:

@@ -341,7 +341,8 @@ class TopologyDiff:
         self.lost: dict[str, int] = {}
 
     def __bool__(self) -> bool:
-        return any(vars(self).values())
+        roles = self.promoted or self.demoted or self.repointed
+        return bool(self.added or self.removed or self.moved or roles or self.gained or self.lost)
 
 
 def compare(before: MergedTopology, after: MergedTopology) -> TopologyDiff:

@@ -16,7 +16,6 @@ from sentrio.sentinel.connections import STATELESS_COMMANDS
 from sentrio.sentinel.machine.links import HELLO_CHANNEL
 from sentrio.sentinel.machine.machine import (
     ConnectionType,
-    Driver,
     InstanceRequest,
     SentinelMachine,
     Timings,
@@ -35,7 +34,7 @@ Facts = dict[str, str]
 """The fields of a reply to INFO."""
 
 
-class Sentinel(Host, Driver):
+class Sentinel(Host):
     """One sentinel, through all its restarts.
 
     ``facts`` has the fields that servers have reported by INFO, by IP, with the time of arrival.

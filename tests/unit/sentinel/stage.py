@@ -14,7 +14,6 @@ from sentrio.node.protocol.resp import Reply
 from sentrio.sentinel.machine.links import HELLO_CHANNEL
 from sentrio.sentinel.machine.machine import (
     ConnectionType,
-    Driver,
     InstanceRequest,
     SentinelMachine,
     Timings,
@@ -69,7 +68,7 @@ def replica_info(
     return "\r\n".join(lines) + "\r\n"
 
 
-class Stage(Driver):
+class Stage:
     """The outside of a machine that monitors ``mymaster`` at port 1000."""
 
     def __init__(self, *replicas: int, peers: int = 2, quorum: int = 2, seed: int = 1) -> None:
