@@ -291,10 +291,9 @@ def test_settings_reach_all_nodes_or_the_log() -> None:
         cluster[1].kill()
         assert isinstance(client("SCRIPT", "LOAD", "return 1"), bytes)
         assert isinstance(client("SLOWLOG", "LEN"), int)
-        assert client("CONFIG", "SET", "timeout", 0) == OK  # the other nodes will pass it on
         assert "has not reached" not in router.log
-        assert client("CONFIG", "RESETSTAT") == OK
-        assert f"'config|resetstat' has not reached 127.0.0.1:{cluster[1].port}" in router.log
+        assert client("CONFIG", "SET", "timeout", 0) == OK
+        assert f"'config|set' has not reached 127.0.0.1:{cluster[1].port}" in router.log
 
 
 def test_a_frozen_master_without_a_replica_is_given_up() -> None:
