@@ -20,5 +20,6 @@ in larger numbers and for longer, and :mod:`.in_sync` those of synchronous repli
 - :mod:`.stall_watch`: how a server that is held up reports that;
 - :mod:`.disk`: files, and what remains of them after a power failure.
 
-``python -m tests.simulation`` runs many seeds (:mod:`.__main__`).
+``python -m tests.simulation`` runs many seeds (:mod:`.__main__`). :mod:`.growth` counts the control
+traffic of large clusters.
 """
