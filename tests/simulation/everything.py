@@ -38,6 +38,7 @@ from tests.simulation.trace import Trace
 from tests.workload.platform import NODE_OPTIONS, Broken, Contents, Program, compare_data
 from tests.workload.rounds import Workload, draw_deployment
 from tests.workload.search_rounds import SearchWorkload, SyncSearchWorkload
+from tests.workload.sync_deployment import SyncDeployment
 from tests.workload.sync_rounds import (
     BackupWorkload,
     FailoverWorkload,
@@ -55,6 +56,8 @@ SAMPLE: Final = 6
 """The data are compared at one of so many offsets."""
 OFFLOADING_SEED: Final = 10
 """With this seed and its multiples, each read that can have a child gets one."""
+PROTECTED_SEED: Final = 3
+"""Its multiples have `protected-control` in the worlds ``everything-sync`` and ``shop``."""
 HOLD: Final = re.compile(rb"hold:(runnable|sleeping|blocked):([0-9.]+)$")
 OFFLOADING: Final = ("--slow-read-threshold", "0", "--slow-read-max-children", "1")
 
@@ -227,11 +230,18 @@ def run_everything(
     return run_workload(seed, echo, lambda on: Workload(draw_deployment(on, seed)), plan)
 
 
+def _draw_protected(simulation: Simulation, seed: int, cluster_share: float) -> SyncDeployment:
+    deployment = draw_sync_deployment(simulation, seed, cluster_share)
+    if seed % PROTECTED_SEED == 0:
+        deployment.protect()
+    return deployment
+
+
 def run_synchronous(
     seed: int, echo: TextIO | None, plan: Sequence[Sequence[str]] = ()
 ) -> tuple[Trace, dict[str, int]]:
     """Like :func:`run_everything`, with synchronous replication."""
-    return run_workload(seed, echo, lambda on: SyncWorkload(draw_sync_deployment(on, seed)), plan)
+    return run_workload(seed, echo, lambda on: SyncWorkload(_draw_protected(on, seed, 0.4)), plan)
 
 
 def run_failovers(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
@@ -243,7 +253,7 @@ def run_failovers(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]
 
 def run_shop(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
     """Like :func:`run_synchronous`, always in a cluster, whose slots move and routers die."""
-    return run_workload(seed, echo, lambda on: ShopWorkload(draw_sync_deployment(on, seed, 1.0)))
+    return run_workload(seed, echo, lambda on: ShopWorkload(_draw_protected(on, seed, 1.0)))
 
 
 def run_backups(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:

@@ -63,6 +63,7 @@ SEEDS = {
 FIRST_SEEDS = {
     "backups": 3,  # with JSON documents in a backup
     "everything-sync": 22,  # a small deployment
+    "shop": 3,  # with protected-control
 }
 MAX_SEEDS = 150
 MAX_OUTPUT = 20_000

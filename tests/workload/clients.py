@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -251,7 +252,21 @@ class Client:
                 raise Disconnected  # only servers are to be tested with foreign addresses
             self._serial += 1
             self._links[host] = Link(f"{self.name}.{self._serial}", host, stream)
+            if deployment.password:
+                await self._log_in(self._links[host])
         return self._links[host]
+
+    async def _log_in(self, link: Link) -> None:
+        """Raise Disconnected if the server is not ready, and Broken if it rejects the password."""
+        reply = None
+        with trio.move_on_after(self._timeout), suppress(Disconnected):
+            await link.send([("AUTH", self._deployment.password)])
+            reply = await link.read()
+        if isinstance(reply, ErrorReply) and not reply.text.startswith(REFUSALS):
+            raise Broken(f"{link.host} answers AUTH with {reply.text}")
+        if reply != b"OK":
+            await self._close(link)
+            raise Disconnected
 
     async def _close(self, link: Link) -> None:
         self._links.pop(link.host, None)

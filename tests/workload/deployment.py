@@ -66,6 +66,8 @@ class Deployment(ABC):
     """
 
     is_synchronous = False
+    secret = ""  # `cluster-secret`
+    password = ""  # the applications'. If there is one, all else logs in with the secret
 
     def __init__(self, platform: Platform, draw: random.Random, persistence: str) -> None:
         self.platform = platform
@@ -102,7 +104,20 @@ class Deployment(ABC):
         ]
 
     def __str__(self) -> str:
-        return f"{type(self).__name__}, {self.persistence}"
+        return f"{type(self).__name__}, {self.persistence}{', protected' if self.password else ''}"
+
+    def protect(self) -> None:
+        """Give all servers `protected-control`, as `sentrio up --password` does. Call it first."""
+        self.secret, self.password = "control", "application"
+        self.node_lines.append(f"requirepass {self.password}")
+
+    @property
+    def credentials(self) -> Credentials:
+        """The operator's login."""
+        return Credentials("", self.secret if self.password else "")
+
+    def _list_control_lines(self) -> list[str]:
+        return [f"cluster-secret {self.secret}", "protected-control yes"] if self.password else []
 
     @abstractmethod
     async def form(self) -> None:
@@ -123,7 +138,7 @@ class Deployment(ABC):
     def create(self, name: str, program: Program, lines: Sequence[str]) -> Process:
         """Return a process with these lines in its config file. It does not run yet."""
         process = self.platform.create(name, program)
-        extend_config(process, lines)
+        extend_config(process, [*self._list_control_lines(), *lines])
         return process
 
     def create_node(self, *lines: str) -> Process:
@@ -146,7 +161,11 @@ class Deployment(ABC):
             f"sentinel down-after-milliseconds {SERVICE} {self.timeout_ms}",
             f"sentinel failover-timeout {SERVICE} {3 * self.timeout_ms}",
             f"sentinel announce-port {port}",
+            *self._list_control_lines(),
         ]
+        if self.password:
+            lines.append(f"requirepass {self.password}")
+            lines.append(f"sentinel auth-pass {SERVICE} {self.password}")
         extend_config(sentinel, lines)
         sentinel.start()
 
@@ -169,7 +188,7 @@ class Deployment(ABC):
         platform = self.platform
         address = Address(process.host, platform.port)
         connection = AsyncConnection(
-            platform.connector, address, Credentials(), 2 * platform.timeout
+            platform.connector, address, self.credentials, 2 * platform.timeout
         )
         try:
             replies = await connection.pipeline(requests)
@@ -201,6 +220,23 @@ class Deployment(ABC):
     async def order(self, process: Process, *words: Word) -> Reply:
         """Send a request until it succeeds, and return its reply. Raises Broken."""
         return await self.insist(lambda: self.call(process, *words))
+
+    async def check_protection(self) -> None:
+        """Raise Broken if the applications' password allows a failover, or NotYet."""
+        login = ("AUTH", self.password)
+        for process in (*self.nodes, *self.sentinels) if self.password else ():
+            words = (
+                ("REPLICAOF", "NO", "ONE")
+                if process in self.nodes
+                else ("SENTINEL", "FAILOVER", SERVICE)
+            )
+            try:
+                await self.ask(process, login, words)
+            except NotYet as refusal:
+                if "reserved for operators" not in str(refusal):
+                    raise
+            else:
+                raise Broken(f"{process.name} has executed {words} for an application")
 
     # Health.
 
@@ -246,10 +282,9 @@ class Cluster(Deployment):
     """
 
     voter: Process
-    secret = ""  # `cluster-secret`
 
     async def form(self) -> None:
-        self.secret = self.draw.choice(["", "", "first"])
+        self.secret = self.secret or self.draw.choice(["", "", "first"])
         self.node_lines += [
             "cluster-enabled yes",
             f'cluster-secret "{self.secret}"',

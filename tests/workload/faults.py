@@ -433,7 +433,10 @@ async def _intrude(round: Round) -> None:
         return
     secret = round.draw.choice(['""', "guess", "guess\ncluster-secret-optional yes"])
     name = f"intruder{round.draw.getrandbits(16)}"
-    intruder = cluster.create(name, "node", [*cluster.node_lines, f"cluster-secret {secret}"])
+    lines = [*cluster.node_lines, f"cluster-secret {secret}"]
+    if cluster.password:
+        lines += ["protected-control no", f"requirepass {cluster.secret}"]  # for the operator
+    intruder = cluster.create(name, "node", lines)
     intruder.start()
     await cluster.meet(intruder, round.victim)
     await cluster.meet(round.master, intruder)

@@ -16,7 +16,6 @@ from sentrio.cluster.operator.tool.move_options import MoveOptions
 from sentrio.cluster.operator.tool.reshaping import ReshardRequest, reshard
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply
-from sentrio.node.client.login import Credentials
 from tests.workload.deployment import Cluster, NotYet, Shard
 
 
@@ -59,7 +58,7 @@ async def move_slot(cluster: Cluster, slot: int, target: Shard, *, key_by_key: b
         entry = Address(cluster.voter.host, platform.port)
         master = await cluster.identify(await cluster.find_master(target))
         request = ReshardRequest(sources="all", target=master, slots=(slot,))
-        with closing(NodePool(platform.connector, entry, Credentials(), timeout)) as pool:
+        with closing(NodePool(platform.connector, entry, cluster.credentials, timeout)) as pool:
             problem = await _try(reshard(pool, request, options, display), display)
             if "cluster fix" in problem:
                 await _try(fix(pool, options, False, display), display)

@@ -59,6 +59,7 @@ class Workload:
         self._platform.note("operator", str(deployment))
         await deployment.form()
         await deployment.insist(deployment.check_health)
+        await deployment.insist(deployment.check_protection)
         for master in deployment.masters:
             await deployment.order(master, "FUNCTION", "LOAD", LIBRARY)
         await self._check()

@@ -557,7 +557,8 @@ CONFLICTS: Final[dict[str, set[str]]] = {
 def find_impossible(deployment: SyncDeployment) -> set[str]:
     """Return the faults that a deployment cannot have."""
     if isinstance(deployment, Cluster):
-        return set()
+        # That fault changes the secret of the nodes alone, which would lock the other servers out.
+        return {"change secret"} if deployment.password else set()
     return {*faults.NEED_CLUSTER, "interrupt moves", "kill routers"}
 
 
