@@ -373,6 +373,8 @@ async def fail_over(cluster: TwoShards, shard: list[Process], how: str) -> None:
         await cluster.call(replica, "CLUSTER", "FAILOVER", *how.split())
     await cluster.wait_until(partial(is_recorded, replica))
     cluster.repair()
+    # For a moment, all nodes may agree that the former master is a master without slots.
+    await cluster.wait_until(lambda: master.is_running and get_machine(master).myself.is_replica)
     await cluster.settle()
     assert cluster.list_roles(shard) == (replica, master)
 
@@ -410,7 +412,7 @@ def test_the_table_survives_a_full_resync_and_a_rewrite(preamble: str) -> None:
         await cluster.order(replica, "BGREWRITEAOF")
         await cluster.wait_until(lambda: isinstance(replica, Node) and not replica.child.running)
         get_machine(replica).state.migrating.clear()
-        get_machine(replica).shard.is_serving = False  # only nodes.conf forgets the open slot
+        get_machine(replica).shard.end()  # only nodes.conf forgets the open slot
         await cluster.call(replica, "CLUSTER", "SAVECONFIG")
         replica.crash(power=False)
         await trio.sleep(0.1)
