@@ -5,10 +5,13 @@ The tests use the installed program with its compiled core if there is one, othe
 
 from __future__ import annotations
 
+import os
 import sys
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).parent))
+# For this process, and for all servers that the tests start.
+os.environ.setdefault("SENTRIO_CHECK_INVARIANTS", "1")
 
 pytest_plugins = [
     "pytester",

@@ -29,6 +29,7 @@ from setuptools import Distribution, Extension, setup
 from setuptools.command.build_ext import build_ext
 
 CORE = [
+    "sentrio/cluster/machine/checking.py",
     "sentrio/cluster/machine/completions.py",
     "sentrio/cluster/machine/message.py",
     "sentrio/cluster/machine/slots.py",

@@ -23,6 +23,8 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
+from sentrio.cluster.machine.checking import CHECKS_INVARIANTS
+
 MAX_TABLE_BYTES: Final = 32 * 1024 * 1024
 MAX_STREAM_BYTES: Final = 8 * 1024 * 1024
 STREAM_OVERHEAD_BYTES: Final = 1024
@@ -182,9 +184,12 @@ class CompletionTable:
         stream = self.open.get(name) or self.closed.get(name)
         if stream is None:
             # If it was evicted, so were its earlier records.
-            stream = self._insert(name, last if read_serial(name) <= self.horizon else 0)
+            stream = self._insert(name, max(last, 0) if read_serial(name) <= self.horizon else 0)
         self.size -= stream.size
-        stream.add(floor, last, records)
+        if CHECKS_INVARIANTS:
+            _add_checked(stream, floor, last, records)
+        else:
+            stream.add(floor, last, records)
         self.size += stream.size
         if self.size > MAX_TABLE_BYTES:
             self._evict()
@@ -200,6 +205,8 @@ class CompletionTable:
         if stream is not None:
             self.size -= stream.size
             self.horizon = max(self.horizon, read_serial(name))
+            if CHECKS_INVARIANTS:
+                assert self.find(self.epoch, name) is None, "a forgotten stream counts as unused"
 
     def _evict(self) -> None:
         while self.size > MAX_TABLE_BYTES:
@@ -216,7 +223,40 @@ class CompletionTable:
             parts += [encode_add(name, 0, last, records) for last, records in stream.chunks]
             if name in self.closed:
                 parts.append(encode_close(name))
-        return b"".join(parts)
+        entry = b"".join(parts)
+        if CHECKS_INVARIANTS:
+            self._check_snapshot(entry)
+        return entry
+
+    def _check_snapshot(self, entry: bytes) -> None:
+        """Raise AssertionError if the table is inconsistent, or differs from its snapshot."""
+        streams = self.closed | self.open
+        assert len(streams) == len(self.closed) + len(self.open), "a stream is open and closed"
+        assert self.size == sum([each.size for each in streams.values()]), "streams are miscounted"
+        assert self.size <= MAX_TABLE_BYTES, "the table exceeds its limit"
+        copy = CompletionTable()
+        copy.apply(entry)
+        assert copy.horizon == self.horizon, "a snapshot does not know what has been forgotten"
+        assert copy.serial == self.serial, "a successor would reuse a serial"
+        assert list(copy.open) == list(self.open), "a snapshot has other open streams"
+        assert list(copy.closed) == list(self.closed), "a snapshot has other closed streams"
+        for name, stream in (copy.closed | copy.open).items():
+            assert stream.floor == streams[name].floor, "a snapshot has another floor"
+            assert stream.chunks == streams[name].chunks, "a snapshot has other records"
+
+
+def _add_checked(stream: StreamRecords, floor: int, last: int, records: bytes) -> None:
+    """Add a chunk. Raise AssertionError if a request that has run could count as not executed."""
+    chunks = stream.chunks
+    old_floor, oldest = stream.floor, chunks[0] if chunks else None
+    count = len(chunks) + (1 if records else 0)
+    stream.add(floor, last, records)
+    assert stream.floor >= old_floor, "the floor has fallen"
+    assert stream.size <= MAX_STREAM_BYTES, "a stream exceeds its limit"
+    if oldest is not None and len(chunks) < count:
+        assert oldest[0] < stream.floor, "a record above the floor is forgotten"
+    if records and not chunks:
+        assert last < stream.floor, "the newest record is above the floor, and forgotten"
 
 
 def read_serial(name: bytes) -> int:

@@ -10,7 +10,8 @@ The sentinels' catalog decides which shard owns a slot (:mod:`.catalog`). The in
 4. It gives up no slots for the claim of a node with synchronous replication, which may be deposed.
 5. A member of the in-sync set leaves its shard by itself only when the log has no slots.
 
-`docs/internals/catalog.md` has the reasons. Without synchronous replication, nothing here acts.
+`docs/internals/catalog.md` has the reasons, and :mod:`.slot_invariants` the assertions. Without
+synchronous replication, nothing here acts.
 """
 
 from __future__ import annotations
@@ -21,6 +22,8 @@ from enum import Enum, auto
 from functools import partial
 from typing import TYPE_CHECKING
 
+from sentrio.cluster.machine import slot_invariants
+from sentrio.cluster.machine.checking import CHECKS_INVARIANTS
 from sentrio.cluster.machine.slot_moves import MAX_GRANT_PAUSE_MS
 from sentrio.cluster.machine.slot_table import SlotTable
 from sentrio.cluster.machine.state import FAIL, MASTER, NOADDR, PFAIL, ClusterNode, slot_bits
@@ -111,6 +114,10 @@ class ShardDriver:
 
         ``is_durable``: sync this node's append-only file first, if it has one.
         """
+        raise NotImplementedError
+
+    def confirmed_offset(self) -> int:
+        """Return up to which offset :meth:`confirm` has found this term's log committed, or -1."""
         raise NotImplementedError
 
     def is_writable(self) -> bool:
@@ -396,6 +403,8 @@ class ShardSlots:
         self.is_registered = entry is not None
         if entry is not None:
             self._adopt_slots(entry)
+            if CHECKS_INVARIANTS:
+                slot_invariants.check_adoption(machine, entry)
             machine.slot_moves.settle_grants(entry)
         was_decided = self.is_decided
         self.is_decided = self.is_registered or not machine.catalog.is_binding
@@ -525,6 +534,9 @@ class ShardSlots:
         if self.is_serving:
             self._follow_peers()
             self.record()
+        if CHECKS_INVARIANTS:
+            slot_invariants.check_state(self._machine, self._inherited_offer)
+        if self.is_serving:
             self._review_master()
         elif membership is not Membership.MASTER:
             self._review_follower()

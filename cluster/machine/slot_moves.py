@@ -30,8 +30,11 @@ long, or its successor, sets such a fence, and then reads the outcome from the c
 
 from __future__ import annotations
 
+from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
+from sentrio.cluster.machine import slot_invariants
+from sentrio.cluster.machine.checking import CHECKS_INVARIANTS
 from sentrio.cluster.machine.message import PING
 from sentrio.cluster.machine.state import FAIL, PFAIL, ClusterNode, random_name, slot_bits
 
@@ -59,6 +62,11 @@ SUCCESS: Final = "success"
 FAILED: Final = "failed"
 CANCELLED: Final = "cancelled"
 FINAL: Final = (SUCCESS, FAILED, CANCELLED)
+EXPORT_STEPS: Final = (
+    *(CONNECTING, WAITING_TO_SNAPSHOT, SNAPSHOTTING, REPLICATING, WAITING_TO_PAUSE),
+    *(PAUSED, GRANTED, SUCCESS),
+)
+IMPORT_STEPS: Final = (WAITING_FOR_ACK, RECEIVING, WAITING_FOR_PAUSED, REQUESTED, GRANTED, SUCCESS)
 
 RESTARTED: Final = "The {0} has restarted, and its replicas may have keys that it lacks"
 FAILING_OVER: Final = "A failover of the {0} has begun"
@@ -114,6 +122,7 @@ class SlotMove:
         self.peer_shard = ""  # the other side's shard; "": it takes no part
         self.peer_catalog = ""
         self.grant_epoch = 0  # the source's epoch of the catalog when it granted the slots
+        self.grant_offset = 0  # of this side's log, when the move became GRANTED
         self.is_prepared = False  # the target has committed all keys
         self.is_requested = False  # the target has sent REQUEST-FAILOVER
         self.is_lost = False  # the connection has closed after the grant
@@ -525,6 +534,8 @@ class SlotMoves:
 
     def _send_grant(self, move: SlotMove) -> None:
         if move.state == GRANTED:
+            if CHECKS_INVARIANTS:
+                slot_invariants.check_grant(self._machine, move)
             if move.peer_shard:
                 self._send_shard(move)
             self.driver.send_message(move, "FAILOVER-GRANTED")
@@ -663,8 +674,12 @@ class SlotMoves:
         machine.log(
             "notice", f"Slot migration {move.title} state transition: {move.state} -> {state}"
         )
+        if CHECKS_INVARIANTS:
+            self._check_transition(move, state)
         move.state = state
         move.updated = machine.now
+        if state == GRANTED:
+            move.grant_offset = machine.driver.replication_offset()
         if state in FINAL:
             machine.log(
                 "notice",
@@ -673,6 +688,21 @@ class SlotMoves:
             ended = [old for old in self.all if old.has_ended]
             for old in ended[self.max_log_length :]:
                 self.all.remove(old)
+
+    def _check_transition(self, move: SlotMove, state: str) -> None:
+        """Raise AssertionError if a move must not enter this state."""
+        old = move.state
+        steps = EXPORT_STEPS if move.is_export else IMPORT_STEPS
+        assert not move.has_ended, "a move continues after its end"
+        if state in (CLEANING, OBSERVED):
+            assert not move.is_export, "an export has the state of an import"
+            assert old != CLEANING, "an import continues while its keys are deleted"
+        elif state not in steps:
+            assert move.is_export or old in (CLEANING, OBSERVED), "a failed import keeps its keys"
+        elif (old, state) != (OBSERVED, SUCCESS):
+            assert (old, state) in pairwise(steps), "a move skips a step"
+        if old == GRANTED and state != OBSERVED:
+            slot_invariants.check_outcome(self._machine, move, has_moved=state == SUCCESS)
 
     def _acknowledge(self, move: SlotMove) -> None:
         move.acked_at = self._machine.now

@@ -39,6 +39,7 @@ class ShardLog(TaskComponent, ShardDriver):
         self._server = server
         self._cluster = cluster
         self._sync = sync = node.replication.sync
+        self._confirmed_offset = -1
         self._sentinels = SentinelConnections(
             server, "SYNC-CATALOG", CatalogResponse, self._receive
         )
@@ -83,6 +84,7 @@ class ShardLog(TaskComponent, ShardDriver):
         cluster.machine.now = cluster.now()
         if self._shard.is_serving:
             self._shard.end()
+        self._confirmed_offset = -1
         self._shard.begin()
         cluster.settle()
 
@@ -192,10 +194,15 @@ class ShardLog(TaskComponent, ShardDriver):
         self._shard.record()
         if is_durable and self.has_aof():
             sync.sync_aof()
+        offset = sync.written()
         if await await_commit(sync):
             await wait_for_script(self.engine)
             if sync.in_sync is in_sync:
+                self._confirmed_offset = max(self._confirmed_offset, offset)
                 self._run_event(then)
+
+    def confirmed_offset(self) -> int:
+        return self._confirmed_offset
 
     def _run_event(self, event: Callable[[], None]) -> None:
         self.engine.refresh()

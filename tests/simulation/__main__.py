@@ -4,7 +4,7 @@ Run one seed after another. For each seed that fails, print the failure and the 
 reproduces it with a trace. The exit code is then 1.
 
 The hashes of strings decide the order of elements in tables. The command restarts itself with
-PYTHONHASHSEED=0, so that they are the same in each run.
+PYTHONHASHSEED=0, so that they are the same in each run, and with SENTRIO_CHECK_INVARIANTS=1.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from tests.simulation.trace import echo_to_output
 from tests.simulation.worlds import WORLDS
 from tests.workload.platform import Broken
 
+ENVIRONMENT = {"PYTHONHASHSEED": "0", "SENTRIO_CHECK_INVARIANTS": "1"}
 SHOWN = 25
 """The number of failed seeds that are described in full."""
 
@@ -75,8 +76,8 @@ def tell(world: str, seed: int, why: str, before: int) -> None:
 
 
 if __name__ == "__main__":
-    if os.environ.get("PYTHONHASHSEED") != "0":
-        os.environ["PYTHONHASHSEED"] = "0"
+    if not os.environ.items() >= ENVIRONMENT.items():
+        os.environ.update(ENVIRONMENT)
         os.execv(sys.executable, [*sys.orig_argv])
     gc.freeze()  # or each collection would visit all modules
     gc.set_threshold(50_000)

@@ -28,6 +28,7 @@ from typing import Final
 
 from mypy_extensions import mypyc_attr
 
+from sentrio.cluster.machine.checking import CHECKS_INVARIANTS
 from sentrio.cluster.machine.transactions.locks import WHOLE_SHARD, Locks
 from sentrio.cluster.machine.transactions.messages import (
     ADMIT,
@@ -409,6 +410,8 @@ class Coordinator(Execution):
             if not each.reply.startswith(DONE, each.reply.find(b"\n") + 1):
                 raise OutcomeUnknown(INCOMPLETE)
             self._check(shard, each)
+        if CHECKS_INVARIANTS:
+            self._assert_all_ended()
         self._driver.forget(decider.node, self.txid)
 
     def abort(self) -> Round:
@@ -425,6 +428,8 @@ class Coordinator(Execution):
     def _make_message(
         self, shard: _Shard, ending: bytes, slots: list[int], first_mode: bytes = TRY
     ) -> Message:
+        if CHECKS_INVARIANTS:
+            self._assert_may_send(shard, ending, slots)
         mode = MORE if shard.is_open else first_mode
         is_logged = ending in (PREPARE, COMMIT) or any(step.kind == STAGE for step in shard.steps)
         argv = make_request(self.txid, mode, shard.missing, ending, slots, is_logged)
@@ -532,6 +537,37 @@ class Coordinator(Execution):
             at += 1
         if message.argv[ENDING_INDEX] in (RELEASE, COMMIT):
             shard.is_open = False
+
+    # Invariants. Names in capitals are the deliberate bugs of `tests/models/commit.pml`.
+
+    def _assert_may_send(self, shard: _Shard, ending: bytes, slots: list[int]) -> None:
+        """Raise AssertionError if a request could let the shards end differently."""
+        others = [each for each in self.shards.values() if each is not shard]
+        if ending == PREPARE:
+            decider = self._by_slot[slots[0]]
+            assert decider is not shard, "a part is prepared to ask itself"
+            assert decider.is_changed, "the decider will log no decision"
+            assert not decider.is_prepared, "the decider waits for another's decision"
+            assert slots[0] in decider.locks, "the decider's slot may move"
+        elif ending == RELEASE:
+            assert not shard.is_changed, "one shard's changes are discarded"
+        if ending != COMMIT:
+            assert not self._may_be_committed, "a part changes after the commit point"
+        elif shard.is_prepared:
+            assert self._may_be_committed, "a prepared part commits before the decision"
+            for each in others:
+                assert each.is_prepared or not each.is_open, "the decider has not confirmed"
+        else:
+            for each in others:
+                assert not each.steps, "a step is left out of the commit"
+                assert not each.missing, "a lock is missing at the commit point"
+                # EARLY_FORGET: without the coordinator, the decider asks only those it knows of.
+                assert each.is_prepared == (each.slot in slots), "the decision omits a shard"
+
+    def _assert_all_ended(self) -> None:
+        """Raise AssertionError if a shard may still ask for the decision (EARLY_FORGET)."""
+        for shard in self.shards.values():
+            assert not shard.is_open, "the decider forgets while a shard is prepared"
 
 
 def _needs_time(steps: list[Step]) -> bool:

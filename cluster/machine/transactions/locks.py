@@ -113,6 +113,22 @@ class SlotLocks:
         """Undo one call of :meth:`reserve`."""
         _count(self._reserved, slot, -1)
 
+    def check(self) -> None:
+        """Raise AssertionError if two locks conflict, or an index differs from the locks."""
+        holders: dict[int, dict[bytes, bool]] = {}
+        for txid, locks in self.held.items():
+            assert self._are_free(txid, locks), "two transactions hold conflicting locks"
+            for slot, is_exclusive in locks.items():
+                holders.setdefault(slot, {})[txid] = is_exclusive
+        assert holders == self._holders, "the index of holders is outdated"
+        queued: dict[int, int] = {}
+        for txid, locks in self.waiting.items():
+            assert txid not in self.held, "a transaction waits while it holds locks"
+            for slot in locks:
+                _count(queued, slot, 1)
+        assert queued == self._queued, "the index of waiting transactions is outdated"
+        assert all(count > 0 for count in self._reserved.values()), "a reservation has ended twice"
+
     def _are_free(self, txid: bytes, locks: Locks) -> bool:
         for slot, is_exclusive in locks.items():
             if self.find_holder(slot, is_exclusive, txid):

@@ -21,6 +21,8 @@ Invariants:
   So the coordinator's COMMIT names a slot that the part must have held.
 - All parts execute their commands at one time. The coordinator chooses it, and the decision records
   it. A slot in which a key has expired since then cannot be locked any more.
+
+:mod:`.invariants` asserts what one participant can see of these rules.
 """
 
 from __future__ import annotations
@@ -28,6 +30,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Protocol
 
+from sentrio.cluster.machine.checking import CHECKS_INVARIANTS
+from sentrio.cluster.machine.transactions import invariants
 from sentrio.cluster.machine.transactions.locks import WHOLE_SHARD, Locks, SlotLocks
 from sentrio.cluster.machine.transactions.messages import (
     COMMIT,
@@ -224,6 +228,16 @@ class Participant:
         self, request: TransactionRequest, link: int, now: int, replies: list[bytes]
     ) -> bytes:
         """Process a request, append the replies of its steps, and return the status."""
+        if not CHECKS_INVARIANTS:
+            return self._receive(request, link, now, replies)
+        was_prepared = request.txid in self.prepared
+        status = self._receive(request, link, now, replies)
+        invariants.check_request(self, request, was_prepared, status)
+        return status
+
+    def _receive(
+        self, request: TransactionRequest, link: int, now: int, replies: list[bytes]
+    ) -> bytes:
         if not self.is_active:
             return UNAVAILABLE
         part = self.parts.get(request.txid)
@@ -284,7 +298,9 @@ class Participant:
         if self.retained > 2 * MAX_RETAINED_BYTES or not self._driver.may_lock(request.locks):
             return UNAVAILABLE
         if part is not None:
-            return QUEUED if part.txid in self.locks.waiting else DONE
+            if part.txid in self.locks.waiting:
+                return QUEUED
+            return DONE if self.locks.held[part.txid] == request.locks else UNAVAILABLE
         is_free = self.locks.acquire(request.txid, request.locks)
         if not is_free and request.mode != WAIT:
             return LOCKED
@@ -340,10 +356,13 @@ class Participant:
 
     def disconnect(self, link: int) -> None:
         """Note that a coordinator's connection has closed."""
+        obligations = invariants.list_obligations(self) if CHECKS_INVARIANTS else None
         for part in [part for part in self.parts.values() if part.link == link]:
             part.link = 0
             if part.decider < 0:
                 self._abort(part)
+        if obligations is not None:
+            invariants.check_obligations(self, obligations)
 
     # The ends of a part.
 
@@ -414,6 +433,7 @@ class Participant:
         """Abort abandoned parts, ask about unresolved ones, and forget what is obsolete."""
         if not self.is_active:
             return
+        obligations = invariants.list_obligations(self) if CHECKS_INVARIANTS else None
         questions: list[tuple[int, bytes]] = []
         for part in list(self.parts.values()):
             if part.decider >= 0:
@@ -439,6 +459,8 @@ class Participant:
             for txid in obsolete:
                 self._drop(txid)
             self._driver.append(encode_request([FORGET_RECORD, *obsolete]))
+        if obligations is not None:
+            invariants.check_obligations(self, obligations)
         if questions:
             self._driver.ask(questions)
 
@@ -451,10 +473,12 @@ class Participant:
             return IS_PREPARED
         if txid in self.outcomes:
             return f"{IS_COMMITTED} {self.outcomes[txid].time}"
-        part = self.parts.get(txid)
+        part, token = self.parts.get(txid), self.token
         if part is not None:
             self._abort(part)
         self.token += 1
+        if CHECKS_INVARIANTS:
+            invariants.check_absent(self, txid, token)
         return IS_ABSENT
 
     def learn(self, slot: int, txid: bytes, answer: str, now: int) -> None:
