@@ -10,7 +10,6 @@ from typing import Final
 import trio
 
 from sentrio.node.client.codec import Word
-from sentrio.node.client.errors import ErrorReply, Unreachable
 from tests.workload.deployment import NotYet
 from tests.workload.platform import Broken
 from tests.workload.sync_deployment import SyncDeployment
@@ -53,7 +52,7 @@ class Administrator:
             name = draw.choice(list(DEFINITIONS))
             self._number += 1
             self._unverified[name].add(self._number)
-            with contextlib.suppress(ErrorReply, Unreachable):
+            with contextlib.suppress(NotYet):
                 router = draw.choice(self._cluster.routers)
                 await self._cluster.call(router, *DEFINITIONS[name][0](self._number))
                 self._unverified[name].remove(self._number)
