@@ -15,7 +15,8 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from weakref import WeakKeyDictionary
+from collections.abc import Iterable, Callable, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -269,7 +270,7 @@ class ConfigReader:
         self.state.acceptor.votes[words[0]] = codec.decode(Vote[Record], words[1])
 
     def _add_catalog(self, words: Sequence[str]) -> None:
-        self.state.catalogs[words[0]] = CatalogAcceptor(words[1])
+        self.state.catalogs.setdefault(words[0], CatalogAcceptor()).load(words[1])
 
     # Masters and their options.
 
@@ -435,6 +436,9 @@ def statement_subject(words: Sequence[bytes]) -> str:
     return ""
 
 
+_catalog_lines: WeakKeyDictionary[CatalogAcceptor, dict[str, Line]] = WeakKeyDictionary()
+
+
 def format_state(state: SentinelState) -> Iterator[Line]:
     """Yield the statements for the whole state.
 
@@ -457,8 +461,7 @@ def format_state(state: SentinelState) -> Iterator[Line]:
     for shard, vote in state.acceptor.votes.items():
         yield _format_vote(shard, vote)
     for name, acceptor in state.catalogs.items():
-        # The line is too long, and changes too often, to be cached with the others.
-        yield _line.__wrapped__(True, "sync-catalog", name, acceptor.dump())
+        yield from _format_catalog(name, acceptor)
     if state.announce_ip:
         yield _line(True, "announce-ip", state.announce_ip)
     yield _line(state.announce_port != 0, "announce-port", str(state.announce_port))
@@ -468,6 +471,16 @@ def format_state(state: SentinelState) -> Iterator[Line]:
         yield _line(True, "sentinel-user", state.sentinel_user)
     if state.sentinel_pass:
         yield _line(True, "sentinel-pass", state.sentinel_pass)
+
+
+def _format_catalog(name: str, acceptor: CatalogAcceptor) -> Iterable[Line]:
+    # The lines may be long, so unlike the others they stay cached only while they are current.
+    known = _catalog_lines.get(acceptor, {})
+    lines = _catalog_lines[acceptor] = {
+        text: known.get(text) or _line.__wrapped__(True, "sync-catalog", name, text)
+        for text in acceptor.dump()
+    }
+    return lines.values()
 
 
 def _format_cluster(state: SentinelState, cluster: MonitoredCluster) -> Iterator[Line]:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 from typing import Final
+from zlib import crc32
 
-from sentrio.node.replication.sync.catalog.contents import Batch, Catalog
+from sentrio.node.replication.sync.catalog.contents import Batch, Catalog, Change, Changes
 from sentrio.node.replication.sync.catalog.messages import CatalogRequest, NodeReport
 from sentrio.node.replication.sync.catalog.topology import CatalogTopology
 from sentrio.node.replication.sync.machine.acceptor import cast_vote
@@ -13,26 +14,36 @@ from sentrio.node.replication.sync.machine.codec import decode, encode
 from sentrio.node.replication.sync.machine.messages import Vote
 
 REPORT_VALIDITY_MS: Final = 5_000
+BUCKETS: Final = 32  # lines of a dump over which the entries are spread
 
 
 class CatalogAcceptor:
     """A sentinel's copy of one catalog, and its vote on the next epoch.
 
-    ``saved`` is an earlier result of :meth:`dump`. While ``unsaved`` is set, no response may be
-    sent. The caller clears it when it saves the dump. Raises ValueError if ``saved`` is malformed.
+    While ``unsaved`` is set, no response may be sent. The caller clears it when it saves the result
+    of :meth:`dump`, and passes that to :meth:`load` after a restart.
     """
 
-    def __init__(self, saved: str = "") -> None:
+    def __init__(self) -> None:
         self.catalog = Catalog()
         self.topology = CatalogTopology()
+        self.unsaved = False
         self._vote: Vote[Batch] = Vote()  # its record is left out
         self._reports: dict[str, tuple[NodeReport, int]] = {}  # by node, with their arrival
-        self._dump = saved  # "": outdated
-        if saved:
-            vote = decode(Vote[Batch], saved)
-            self._learn(vote.record or Batch(0, 0, ()))
+        self._keys: list[dict[str, None]] = [{} for _ in range(BUCKETS)]
+        self._dumps: dict[int, str] = {}  # of the buckets that have not changed since
+        self._head = ""  # the dump of the rest; "": outdated
+
+    def load(self, line: str) -> None:
+        """Add one line of a dump. Raises ValueError if it is malformed."""
+        vote = decode(Vote[Batch], line)
+        record = vote.record or Batch(0, 0, ())
+        changes: Changes = {change.key: change.value for change in record.changes}
+        self.catalog.entries.update((k, v) for k, v in changes.items() if v is not None)
+        self._note_changes(changes)
+        if record.epoch or not changes:
+            self.catalog.epoch, self.catalog.voters = record.epoch, record.voters
             self._vote = replace(vote, record=None)
-        self.unsaved = False
 
     def handle(self, request: CatalogRequest) -> Vote[Batch]:
         """Learn the request's changes, vote if it asks for that, and return the vote."""
@@ -54,19 +65,34 @@ class CatalogAcceptor:
         self._reports = {node: each for node, each in self._reports.items() if each[1] > since}
         return tuple(report for report, _ in self._reports.values())
 
-    def dump(self) -> str:
-        """Return all that must survive a crash, as one line."""
-        if not self._dump:
-            self._dump = encode(replace(self._vote, record=self.catalog.describe(since=0))).decode()
-        return self._dump
+    def dump(self) -> list[str]:
+        """Return all that must survive a crash, as lines. Unchanged ones are not encoded again."""
+        catalog = self.catalog
+        if not self._head:
+            self._head = encode(replace(self._vote, record=catalog.describe(catalog.epoch))).decode()
+        for bucket, keys in enumerate(self._keys):
+            if keys and bucket not in self._dumps:
+                changes = tuple(Change(key, catalog.entries[key]) for key in keys)
+                self._dumps[bucket] = encode(Vote(Batch(0, 0, (), changes))).decode()
+        return [self._head, *(line for _, line in sorted(self._dumps.items()))]
+
+    def _note_changes(self, changes: Changes) -> None:
+        self.topology.apply(changes)
+        for key, value in changes.items():
+            bucket = crc32(key.encode()) % BUCKETS
+            self._dumps.pop(bucket, None)
+            if value is None:
+                self._keys[bucket].pop(key, None)
+            else:
+                self._keys[bucket][key] = None
 
     def _learn(self, batch: Batch) -> None:
         epoch = self.catalog.epoch
-        self.topology.apply(self.catalog.apply(batch))
+        self._note_changes(self.catalog.apply(batch))
         if self.catalog.epoch != epoch:
             self._set_vote(Vote())
 
     def _set_vote(self, vote: Vote[Batch]) -> None:
         self._vote = vote
-        self._dump = ""
+        self._head = ""
         self.unsaved = True

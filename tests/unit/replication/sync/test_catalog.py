@@ -127,7 +127,10 @@ class Quorum:
         response = CatalogResponse("id", sentinel, self.acceptors[sentinel].handle(message))
         self.messages.append((node, sentinel, decode(CatalogResponse, encode(response))))
         if self.random.random() < 0.1:
-            self.acceptors[sentinel] = CatalogAcceptor(self.acceptors[sentinel].dump())
+            lines = self.acceptors[sentinel].dump()
+            self.acceptors[sentinel] = CatalogAcceptor()
+            for line in lines:
+                self.acceptors[sentinel].load(line)
 
 
 @pytest.mark.parametrize("seed", range(5))
