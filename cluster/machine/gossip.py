@@ -245,7 +245,7 @@ class GossipProtocol:
                 continue
             elif machine.manual_failover.is_paused_for(node):
                 self.ping(link, message.PING)
-            elif now + ahead - node.pong_received > half:
+            elif now + ahead > self.find_ping_time(node):
                 is_used = node.used_at > node.pong_received
                 if not is_used and view.is_quiet(node):
                     continue
@@ -259,6 +259,16 @@ class GossipProtocol:
         for node in fallbacks[: MAX_FALLBACK_PINGS - self._fallback_pings]:
             self._fallback_pings += 1
             self.ping(node.link, message.PING)
+
+    def find_ping_time(self, node: ClusterNode) -> int:
+        """Return when a node that has answered its last ping is due for the next one."""
+        timeout = self._settings.node_timeout
+        due = node.pong_received + timeout // 2
+        is_own_replica = node.master is self._state.myself and node.used_at <= node.pong_received
+        if is_own_replica and self._machine.catalog.view.is_in_force:
+            # The replica's own pings show that it is alive, and their pongs inform it.
+            return max(due, node.data_received + timeout)
+        return due
 
     def ping(self, link: ClusterLink | None, type: int) -> None:
         """Send a PING, PONG or MEET with this node's state and gossip."""

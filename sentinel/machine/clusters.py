@@ -25,6 +25,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.replication.sync.catalog.topology import MAX_MESHED_NODES
 from sentrio.sentinel.machine import election
 from sentrio.sentinel.machine.in_sync import is_synchronous
 from sentrio.sentinel.machine.polling import ViewPoller
@@ -58,6 +59,7 @@ if TYPE_CHECKING:
 MIN_POLL_ALL_INTERVAL_MS: Final = 200  # between two polls of all nodes that suspect() triggers
 
 ANNOUNCEMENT_MS_PER_NODE: Final = 3  # between two announcements of a catalog's epochs
+MAX_ANNOUNCEMENT_DELAY_MS: Final = 1_000  # while other shards of a large cluster are failing over
 # How long a node must be SDOWN before the other nodes are told. Most failovers take less.
 REPORT_DELAY_MS: Final = 1_000
 
@@ -221,6 +223,11 @@ class ClusterMonitor:
         if acceptor is None or acceptor.catalog.epoch == cluster.announced_epoch:
             return
         due = cluster.announced_at + len(acceptor.topology.nodes) * ANNOUNCEMENT_MS_PER_NODE
+        if len(acceptor.topology.nodes) > MAX_MESHED_NODES:
+            # All nodes would fetch each promotion from sentinels that are busy with the next ones.
+            for master in cluster.masters(machine.state):
+                if master.flags & S_DOWN and not master.promotion_recorded_at:
+                    due = max(due, master.s_down_since + MAX_ANNOUNCEMENT_DELAY_MS)
         if machine.now < due:
             machine.wake_at(due)
             return
