@@ -15,11 +15,11 @@ from __future__ import annotations
 
 import os
 import threading
-from weakref import WeakKeyDictionary
-from collections.abc import Iterable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
+from weakref import WeakKeyDictionary
 
 from sentrio.node.config.rewriting import Line, describe_directives, describe_statements, merge
 from sentrio.node.config.syntax import decode, encode, parse_lenient_integer

@@ -409,7 +409,9 @@ class Machine:
             link = node.link
             if link is None or not link.open or node.flags & (PFAIL | FAIL | HANDSHAKE | NOADDR):
                 return 0
-            due = min(due, node.ping_sent + half if node.ping_sent else self.gossip.find_ping_time(node))
+            due = min(
+                due, node.ping_sent + half if node.ping_sent else self.gossip.find_ping_time(node)
+            )
         return due
 
     def settle(self, now: int) -> None:

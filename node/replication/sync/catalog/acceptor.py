@@ -69,7 +69,9 @@ class CatalogAcceptor:
         """Return all that must survive a crash, as lines. Unchanged ones are not encoded again."""
         catalog = self.catalog
         if not self._head:
-            self._head = encode(replace(self._vote, record=catalog.describe(catalog.epoch))).decode()
+            self._head = encode(
+                replace(self._vote, record=catalog.describe(catalog.epoch))
+            ).decode()
         for bucket, keys in enumerate(self._keys):
             if keys and bucket not in self._dumps:
                 changes = tuple(Change(key, catalog.entries[key]) for key in keys)
