@@ -168,7 +168,7 @@ class Context:
         """Change entries of :attr:`Server.metadata` on all shards. None deletes an entry.
 
         If another node has changed the module's metadata first, a command that has not written
-        anything starts over.
+        anything starts over. Without ``changes``, the call only checks that changes are possible.
         """
         server = self.server
         return shards.update_metadata(server._coroutines, self._invocation, {server.name: changes})

@@ -52,7 +52,8 @@ async def update_metadata(coroutines: Coroutines, invocation: Invocation, change
     execution = _find_coordinator(coroutines, invocation, True)
     shards, metadata = coroutines.shards, coroutines.metadata
     if shards is None or shards.is_alone:
-        metadata.store(invocation.session, metadata.derive(metadata.revision, changes))
+        if any(changes.values()):
+            metadata.store(invocation.session, metadata.derive(metadata.revision, changes))
     else:
         _check_can_wait(execution)
         await suspend(partial(shards.update_metadata, execution, changes))

@@ -289,6 +289,21 @@ def test_one_shard_with_a_password(command: str, tmp_path: Path) -> None:
         assert run.end() == 0
 
 
+def test_a_new_password_keeps_the_users_in_the_catalog(tmp_path: Path) -> None:
+    port = free_port_range(NODES)
+    for password in ("old", "new"):
+        words = ("--json", "--shards", "1", "--password", password)
+        with up("", port, tmp_path / "cluster", *words) as run:
+            run.wait_for('"connect": {')
+            with Client(("127.0.0.1", port)) as client:
+                assert client("AUTH", password) == OK
+                if password == "old":
+                    client("HELLO", 2, "PROXY")  # as a router does
+                    assert client("ACL", "SETUSER", "app") == OK
+                assert client("ACL", "USERS") == [b"app", b"default"]
+            assert run.end() == 0
+
+
 @pytest.fixture
 def background(command: str, tmp_path: Path) -> Iterator[Callable[..., Any]]:
     """Return a function that runs `sentrio up --wait --json` with more options, and returns the

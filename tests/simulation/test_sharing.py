@@ -13,7 +13,7 @@ from typing import Final
 import pytest
 import trio
 
-from sentrio.cluster.machine.catalog.definitions import MAX_DEFINITION_BYTES
+from sentrio.cluster.machine.catalog.definitions import MAX_DEFINITION_BYTES, USER, Proposal
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
@@ -247,20 +247,46 @@ def test_a_change_that_the_catalog_does_not_get_removes_the_outdated_entry() -> 
         assert await client.call("ACL", "DELUSER", "app") == 1
         assert not any([await has(scene, node, "user") for node in scene.cluster.nodes])
         entries = get_machine(scene.master).catalog.definitions.entries
-        await scene.cluster.wait_until(lambda: list(entries) == [("user", b"default")])
+        await scene.cluster.wait_until(lambda: not entries)
 
     play(scenario)
 
 
 def test_an_edit_of_the_default_user_removes_its_entry() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
-        await client.call("ACL", "SETUSER", "default", "on")
-        await trio.sleep(2)
+        definitions = get_machine(scene.master).catalog.definitions
+        definitions.propose(
+            [Proposal((USER, b"default"), 1, b"user default on nopass ~* &* +@all", 1)]
+        )
+        await trio.sleep(3)
+        assert definitions.entries
         extend_config(scene.replica, ["user default on nopass ~* &* +@all skip-sanitize-payload"])
         scene.replica.crash(power=False)
         scene.cluster.repair()
-        entries = get_machine(scene.master).catalog.definitions.entries
-        await scene.cluster.wait_until(lambda: not entries)
+        await scene.cluster.wait_until(lambda: not definitions.entries)
+
+    play(scenario)
+
+
+def test_what_a_start_depends_on_stays_out_of_the_catalog() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.call("CONFIG", "SET", "appendonly", "no")
+        await client.call("ACL", "SETUSER", "default", "-keys")
+        for node in scene.cluster.nodes:
+            assert b"no" in await scene.cluster.call(node, "CONFIG", "GET", "appendonly")
+            assert await scene.cluster.call(node, "CLUSTER", "SETTINGS") == []
+
+    play(scenario)
+
+
+def test_a_refused_drop_of_an_index_deletes_no_document() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.call(*CHANGES["index"][0])
+        await client.call("HSET", OTHER_KEY, "title", "Emma")
+        scene.cluster.sentinel.crash(power=False)
+        await trio.sleep(3)
+        assert (await send(client, "FT.DROPINDEX", "books", "DD")).code == "REFUSED"
+        assert await client.call("EXISTS", OTHER_KEY) == 1
 
     play(scenario)
 

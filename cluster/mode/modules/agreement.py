@@ -75,7 +75,9 @@ class Agreement:
                 masters = self.list_masters()
                 if proposal is None:  # a master that refuses writes fails the update without effect
                     await self._ask(masters, [*WRITING, ADOPT, INITIAL.encode()])
-                    await self._catalog.await_quorum()
+                    await self._await_quorum(execution)
+                    if not any(changes.values()):
+                        return
                 newest = await self._reconcile_after(proposal, masters)
                 if proposal is not None and proposal.version in newest.lineage:
                     return
@@ -92,6 +94,15 @@ class Agreement:
                     await self._links.call(masters[0], [*WRITING, PROPOSE, proposal.encode()])
             except Unavailable as failure:
                 await retries.wait(failure)
+
+    async def _await_quorum(self, execution: Execution) -> None:
+        """Return once the catalog can be changed. A refusal must not deny earlier writes."""
+        try:
+            await self._catalog.await_quorum()
+        except ReplyError as error:
+            if execution.has_written:
+                raise ReplyError(refusals.INTERRUPTED % error.text) from None
+            raise
 
     async def _reconcile_after(
         self, proposal: Revision | None, masters: list[ClusterNode]

@@ -26,6 +26,7 @@ from sentrio.cluster.mode.sharing.scope import (
     USER_CHANGES,
     is_shared,
     is_shared_directive,
+    is_shared_user,
 )
 from sentrio.node.acl.users import DEFAULT, UsersFileError
 from sentrio.node.config import LoadingError, SetError
@@ -147,13 +148,12 @@ class SharedSettings(Component):
 
     def _restrict(self, changes: dict[Key, bytes | None], scope: str) -> dict[Key, bytes | None]:
         """Remove the entries whose new contents are not shared, or restarts would restore them."""
-        has_password = REQUIREPASS in changes and scope != EVERYTHING
         restricted: dict[Key, bytes | None] = {}
         for key, content in changes.items():
             if key[0] == DIRECTIVE:
                 is_stored = is_shared_directive(decode(key[1]), scope)
             else:
-                is_stored = scope != NOTHING and not has_password
+                is_stored = is_shared_user(key[1], scope)
             if is_stored or key in self._sharing.definitions.entries:
                 restricted[key] = content if is_stored else None
         return restricted

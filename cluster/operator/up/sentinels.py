@@ -26,39 +26,49 @@ CLUSTER_NAME: Final = "sentrio"
 CONFIG_NAME: Final = "sentinel.conf"
 STATE_NAME: Final = "sync-state.json"
 """The default of the nodes' `sync-state-file`."""
+VOTE_STATEMENTS: Final = (b"sentinel myid ", b"sentinel current-epoch ", b"sentinel sync-")
 FAILOVER_TIMEOUT_MS: Final = 10_000
 """The sentinels' `failover-timeout`, in milliseconds."""
 
 
-def prepare(folder: Path, plan: ClusterPlan) -> None:
+def prepare(folder: Path, plan: ClusterPlan) -> bool:
     """Create a config file for each sentinel that has none. No process may run. Raises OSError.
 
-    If the password or the number of sentinels has changed, all their folders are deleted first:
-    sentinels count majorities among all sentinels that they have ever known. The in-sync sets go
-    with them, so the nodes forget theirs, too, and each master begins a new one. The same happens
-    when synchronous replication is switched off, after which the sets would be out of date.
+    If the number of sentinels has changed, all their folders are deleted first: sentinels count
+    majorities among all sentinels that they have ever known. The in-sync sets and the catalog go
+    with them, so the nodes forget their sets, too, and each master begins a new one. The same
+    happens when synchronous replication is switched off, after which the sets would be out of date.
+    Returns whether a catalog was deleted.
+
+    For another password, or with TLS switched on or off, the files keep only their votes.
     """
     homes = [sentinel_home(folder, address) for address in plan.sentinel_addresses]
     old = {path.absolute() for path in folder.glob(f"{SENTINEL_PREFIX}*")}
-    changed = any(
-        read_password(home / CONFIG_NAME) != plan.password
-        or bool(read_directive(home / CONFIG_NAME, b"tls-port")) != plan.tls
-        for home in homes
-    )
     state_name = find_directive(plan.directives, "sync-state-file") or STATE_NAME
     ports = range(plan.port, plan.port + count_nodes(folder, plan))
     states = [node_home(folder, Address(LOOPBACK, port)) / state_name for port in ports]
     is_switched_off = not plan.sync_replication and any(path.exists() for path in states)
-    if old != set(homes) or changed or is_switched_off:
-        for path in folder.glob(f"{SENTINEL_PREFIX}*"):
+    has_lost_catalog = False
+    if old != set(homes) or is_switched_off:
+        for path in old:
+            has_lost_catalog |= b"sync-catalog" in _read_votes(path / CONFIG_NAME)
             shutil.rmtree(path)
         for path in states:
             path.unlink(missing_ok=True)
     for address, home in zip(plan.sentinel_addresses, homes, strict=True):
         home.mkdir(parents=True, exist_ok=True)
         path = home / CONFIG_NAME
-        if not path.exists():
-            replace_file(str(path), describe(plan, address).encode(), 0o600)  # for the password
+        has_tls = bool(read_directive(path, b"tls-port"))
+        if not path.exists() or (read_password(path), has_tls) != (plan.password, plan.tls):
+            content = describe(plan, address).encode() + _read_votes(path)
+            replace_file(str(path), content, 0o600)  # for the password
+    return has_lost_catalog
+
+
+def _read_votes(path: Path) -> bytes:
+    """Return the lines of a config file that the sentinel cannot discover again."""
+    lines = path.read_bytes().splitlines(keepends=True) if path.exists() else []
+    return b"".join(line for line in lines if line.startswith(VOTE_STATEMENTS))
 
 
 def read_password(path: Path) -> str:

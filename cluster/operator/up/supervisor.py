@@ -258,7 +258,11 @@ class ClusterSupervisor:
         plan = self.plan
         began = trio.current_time()
         try:
-            prepare(self.folder, plan)
+            if prepare(self.folder, plan):
+                self.log(
+                    "Warning: the former sentinels are gone, and with them the users and settings "
+                    "that were changed through the router. Change them again."
+                )
         except OSError as error:
             raise Failed(f"{self.folder}: {error.strerror}") from None
         size = read_size(self.folder)

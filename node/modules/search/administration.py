@@ -62,6 +62,7 @@ async def drop(ctx: Context, name: bytes, option: bytes) -> Reply:
     if option.lower() == b"dd":
         if ctx.db != 0:
             raise ReplyError("REFUSED The documents of an index are in database 0: select it")
+        await ctx.update_metadata({})  # a drop that is going to be refused must delete nothing
         while _UNFINISHED in await ctx.gather(declaration.delete_documents, name):
             await ctx.checkpoint()
     elif option:  # older clients send an empty string

@@ -81,15 +81,17 @@ async def restore_users(servers: Servers, master: Master, users: Users, display:
             f"from the backup's: {_format_names(kept)}."
         )
     missing = {name: rules for name, rules in users.items() if name not in present}
+    is_shared = False
     if missing and master.is_sentrio and servers.is_cluster:
-        await _share(pool, master.address, missing)
+        is_shared = await _share(pool, master.address, missing)
     # An earlier attempt may have reached this master, and not the other servers.
     wanted = {name: rules for name, rules in users.items() if name not in kept}
     absent = list(servers.absent)
     for address in servers.reachable if wanted.keys() - {b"default"} else []:
         try:
             await _create(pool, address, wanted)
-            await _save(pool, address, display)
+            if (fault := await _save(pool, address)) and not is_shared:
+                display.warn(f"{address} has the users in memory only: {fault}")
         except Unreachable:
             if address == master.address:
                 raise
@@ -103,14 +105,18 @@ def _make_request(name: bytes, rules: list[bytes]) -> Request:
     return ["ACL", "SETUSER", name, *rules]
 
 
-async def _share(pool: NodePool, address: Address, users: Users) -> None:
-    """Create users as a router does, so that nodes which restart or join later get them, too.
+async def _share(pool: NodePool, address: Address, users: Users) -> bool:
+    """Enter users in the catalog as a router does. Return whether it has stored them all.
 
     Errors are left to :func:`_create`, which meets them again if they matter.
     """
     with closing(pool.open(address, pool.timeout)) as connection, suppress(ErrorReply):
         await connection.call("HELLO", 2, "PROXY")
-        await connection.pipeline(_make_request(name, rules) for name, rules in users.items())
+        for name, rules in users.items():
+            await connection.call(*_make_request(name, rules))
+        rows = await connection.call("CLUSTER", "SETTINGS")
+        return users.keys() <= {name for kind, name, _ in rows if kind == b"user"}
+    return False
 
 
 async def _create(pool: NodePool, address: Address, users: Users) -> None:
@@ -128,13 +134,12 @@ async def _create(pool: NodePool, address: Address, users: Users) -> None:
             ) from None
 
 
-async def _save(pool: NodePool, address: Address, display: Display) -> None:
-    """Write a server's users to its `aclfile`, or to its config file if it has none."""
+async def _save(pool: NodePool, address: Address) -> str:
+    """Write a server's users to its `aclfile`, or else to its config file. Return the error."""
     (reply,) = await pool.pipeline(address, [["ACL", "SAVE"]])
     if isinstance(reply, ErrorReply) and "not configured" in reply.text:
         (reply,) = await pool.pipeline(address, [["CONFIG", "REWRITE"]])
-    if isinstance(reply, ErrorReply):
-        display.warn(f"{address} has the users in memory only: {reply.text}")
+    return reply.text if isinstance(reply, ErrorReply) else ""
 
 
 def _format_names(names: Iterable[bytes]) -> str:
