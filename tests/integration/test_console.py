@@ -226,7 +226,7 @@ def test_a_failover_is_confirmed_once(cluster: Cluster, visitor: Visitor) -> Non
     visitor.post(url, data={"question": question})
     visitor.wait_for("/actions", f"{new.endpoint} has replaced {old.endpoint}")
     assert "Planned" in visitor.wait_for("/failovers", "Requested in this console")
-    visitor.wait_for("/", f"{old.endpoint} replica")
+    visitor.wait_for(url, f"Promote {old.endpoint} in place of {new.endpoint}?")
     assert "nothing was done" in extract_text(visitor.post(url, data={"question": question}))
     assert new.is_master
 
