@@ -10,7 +10,7 @@ import pytest
 from redis.cluster import RedisCluster
 
 from sentrio.testing import SENTRIO, ClusterNode, free_port, scale_timeout
-from tests.clusters import Outcome, nodes_running, read_keys, run_tool
+from tests.clusters import OURS, Outcome, make_cluster, nodes_running, read_keys, run_tool
 from tests.conftest import require_oracle
 from tests.wire import call
 
@@ -71,3 +71,13 @@ def test_concurrent_runs_create_grow_and_prune(nodes: list[ClusterNode], tmp_pat
     assert form(nodes[:4]).code == 0
     assert replica.view().own.master == master
     assert len(nodes[0].view().lines) == 4
+
+
+def test_a_node_that_the_cluster_has_not_met_back_still_joins() -> None:
+    """A handshake that times out on one side leaves such a node."""
+    with make_cluster([OURS] * 2) as cluster:
+        member, new = cluster.form(1).nodes
+        member.call("CLUSTER", "FORGET", new.id)
+        outcome = run_tool("add-node", new.endpoint, member.endpoint, "--yes")
+        assert outcome.code == 0, outcome
+        assert new.id in member.view().members()

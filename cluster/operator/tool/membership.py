@@ -416,7 +416,8 @@ async def add_node(
                 f"{new.name} is already a member, and has slots. Move them to other masters before "
                 "you make it a replica."
             )
-    elif len(new.view.members()) > 1:
+    elif new.view.members().keys() - {new.id, *topology.members}:
+        # It may know this cluster's nodes already, if a handshake has succeeded only on its side.
         raise Refused(
             f"{new.name} belongs to another cluster. To use it here, send it CLUSTER RESET."
         )
