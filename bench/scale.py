@@ -57,7 +57,7 @@ def run(
     try:
         largest_start = _measure(servers.ours, largest, 0, 0).start_seconds
     except subprocess.CalledProcessError:
-        largest_start = math.inf
+        largest_start = math.inf  # the cluster did not start
     small, large = ours[SMALL], ours[shards]
     start = (large.start_seconds, theirs[shards].start_seconds)
     rows = [

@@ -41,7 +41,8 @@ MIN_REFRESH_INTERVAL_SECONDS: Final = 0.05
 # After a quiet time, this many refreshes may follow at a shorter interval. They cover a failover.
 BURST_REFRESHES: Final = 25
 BURST_INTERVAL_SECONDS: Final = 0.01
-REFRESH_SECONDS_PER_NODE: Final = 0.001  # a lower limit for both, since a view has all nodes
+# Each refresh parses a line per node, so a large cluster is refreshed less often.
+REFRESH_SECONDS_PER_NODE: Final = 0.001
 QUIET_SECONDS: Final = 0.25
 AUTH_CHECK_INTERVAL_SECONDS: Final = (
     1.0  # minimum interval between checks whether the nodes require a password

@@ -48,7 +48,7 @@ class Successors:
                 self._nursery = None
 
     def note_view(self, lines: Sequence[NodeLine], nodes: Mapping[str, UpstreamNode]) -> None:
-        """Note a new view, and forget the promotions that it has. ``nodes`` are by ID."""
+        """Record a new view, and drop the promotions it includes. ``nodes`` are by node ID."""
         self._shards = {
             nodes[line.id]: (line, []) for line in lines if line.slots and line.id in nodes
         }

@@ -171,7 +171,7 @@ class CatalogFollower:
 
     @property
     def is_open(self) -> bool:
-        """Whether one of the sentinels needs no password."""
+        """Whether any sentinel accepts catalog requests without a password."""
         responses = self._responses
         return any(responses[name][0].is_open for name in self.sentinels if name in responses)
 
