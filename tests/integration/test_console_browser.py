@@ -134,7 +134,8 @@ def test_a_failover_is_watched_live(page: Page, deployment: Deployment) -> None:
     expect(last).to_have_text(
         re.compile(rf"{master} →.*Unplanned.*process ended.*{phases}", re.DOTALL)
     )
-    expect(failovers.locator("#health")).to_have_text("Degraded")
+    # The new master has no replica until the old one is back.
+    expect(failovers.locator("#health")).to_have_text("No failover")
     press(page, f"Start {master}")
     expect(page.locator("#health")).to_have_text("Healthy")
 
