@@ -26,6 +26,7 @@ from sentrio.cluster.mode.migration.other_databases import OtherDatabases
 from sentrio.cluster.mode.migration.sent_keys import SentKeys
 from sentrio.cluster.mode.modules.component import ClusterShards
 from sentrio.cluster.mode.node_view import NodeView
+from sentrio.cluster.mode.recovery.component import CutRecovery
 from sentrio.cluster.mode.sharing.libraries import SharedLibraries
 from sentrio.cluster.mode.sharing.settings import SharedSettings
 from sentrio.cluster.mode.subscriptions import AnnouncedSubscriptions
@@ -69,6 +70,7 @@ def install_mode(server: Server, node: NodeComponents) -> list[Component]:
     completions = CompletionLog(cluster)
     shards = ClusterShards(server, cluster, node.modules)
     open_slots = OpenSlots(server, cluster, node.migration)
+    recovery = CutRecovery(server, cluster, node)
     return [
         cluster,
         migration,
@@ -78,6 +80,8 @@ def install_mode(server: Server, node: NodeComponents) -> list[Component]:
         messages,
         AnnouncedSubscriptions(cluster, node.pubsub),
         cluster.transactions,
+        recovery,
+        recovery.steps,
         SentKeys(cluster, node.migration),
         open_slots,
         ClusterCommands(engine, cluster),
@@ -93,7 +97,7 @@ def install_mode(server: Server, node: NodeComponents) -> list[Component]:
         SharedLibraries(cluster, node.functions),
         SettingsCommand(engine, cluster),
         RouterRegistry(engine, cluster),
-        TransactionCommands(engine, cluster, open_slots),
+        TransactionCommands(engine, cluster, open_slots, recovery.steps),
         WaiterRegistry(engine, cluster),
         shards,
         ModuleCommands(engine, shards),

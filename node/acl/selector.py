@@ -30,6 +30,8 @@ COVERAGE: Final = b"cluster|coverage"
 RESUBSCRIBED: Final = b"cluster|resubscribed"
 # A node sends this as the user that it replicates with. Slots stay locked until it gets an answer.
 TRANSACTION_STATUS: Final = b"cluster|transaction_status"
+# And this after a power cut. Like an import of slots, it can change keys.
+TRANSACTION_RECOVERY: Final = b"cluster|transaction_recovery"
 # The commands that count or list all keys. A router sends COVERAGE before them.
 KEY_REPORTS: Final = (b"dbsize", b"info", b"keys", b"randomkey")
 
@@ -357,6 +359,8 @@ class Selector:
     def _implies(self, name: bytes) -> bool:
         if name == TRANSACTION_STATUS:
             return self.allows(b"psync") or self.allows(b"cluster|syncslots")
+        if name == TRANSACTION_RECOVERY:
+            return self.allows(b"cluster|syncslots")
         if name == COVERAGE:
             return any(self.allows(each) or each in self.first_arguments for each in KEY_REPORTS)
         if name == RESUBSCRIBED:

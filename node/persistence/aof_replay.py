@@ -55,7 +55,11 @@ class AofReplay:
     def begin(self, offset: int) -> None:
         """Continue with another file, whose commands begin at ``offset``."""
         self.valid_up_to = offset
-        self._session.db = self._engine.keyspace.databases[0]
+        self.select(0)
+
+    def select(self, db: int) -> None:
+        """Execute the next commands in a database."""
+        self._session.db = self._engine.keyspace.databases[db]
 
     def discard_transaction(self) -> None:
         """Discard the open transaction."""

@@ -36,6 +36,7 @@ OWN = {
     "busy-poll-us",
     *("slow-read-threshold", "slow-read-max-children", "slow-read-max-memory"),
     *("metrics-port", "metrics-bind", "cluster-mesh-limit"),
+    *("cluster-recovery-timeout", "cluster-rollback-window"),
     *("cluster-announce-for", "cluster-transaction-chunk-size", "cluster-open-slot-timeout"),
     *("cluster-secret", "cluster-previous-secret", "cluster-secret-optional"),
     "protected-control",

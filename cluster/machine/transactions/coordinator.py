@@ -42,6 +42,8 @@ from sentrio.cluster.machine.transactions.messages import (
     GIVE,
     KEEP,
     LOCKED,
+    LSN_INDEX,
+    LSNS,
     MORE,
     OFFLOAD,
     OOM_CONTEXT,
@@ -156,6 +158,7 @@ class _Shard:
         "sent",
         "deferred",
         "writes",
+        "lsn",
         "is_open",
         "is_started",
         "is_prepared",
@@ -170,6 +173,7 @@ class _Shard:
         self.sent: list[Step] = []  # those that the last request must answer
         self.deferred: list[Step] = []  # those that the commit answers
         self.writes = 0  # the steps that may change it, apart from refused ones
+        self.lsn = b""  # of its prepared part or its decision, once it has one
         self.is_open = False  # it may have a part of the transaction
         self.is_started = False  # that part has got its first locks
         self.is_prepared = False  # that part may be prepared
@@ -392,6 +396,8 @@ class Coordinator(Execution):
             assert shard is decider or shard.is_prepared == shard.is_changed == shard.is_open
         slots = [shard.slot for shard in [decider, *prepared]] if prepared else []
         message = self._make_message(decider, COMMIT, slots)
+        if prepared:
+            add_step(message.argv, LSNS, [b" ".join([shard.lsn for shard in prepared])])
         self._may_be_committed = True
         yield [message]
         wire = message.reply
@@ -405,6 +411,8 @@ class Coordinator(Execution):
         for shard in prepared:
             shard.missing = {shard.slot: False}  # so that no other part takes this for its own
         messages = [self._make_message(shard, COMMIT, []) for shard in prepared]
+        for each in messages:
+            add_step(each.argv, LSNS, [decider.lsn])
         yield messages
         for shard, each in zip(prepared, messages, strict=True):
             if not each.reply.startswith(DONE, each.reply.find(b"\n") + 1):
@@ -535,7 +543,10 @@ class Coordinator(Execution):
             step.reply = items[at]
             step.origin = message.origin
             at += 1
-        if message.argv[ENDING_INDEX] in (RELEASE, COMMIT):
+        ending = message.argv[ENDING_INDEX]
+        if ending in (PREPARE, COMMIT):
+            shard.lsn = items[LSN_INDEX][1:-2]
+        if ending in (RELEASE, COMMIT):
             shard.is_open = False
 
     # Invariants. Names in capitals are the deliberate bugs of `tests/models/commit.pml`.

@@ -19,9 +19,14 @@ WHOLE_SHARD: Final = SLOTS
 Locks = dict[int, bool]
 """Slots, each with whether its lock is exclusive."""
 
+RECOVERY_PREFIX: Final = b"recovery"
+"""The beginning of the ID of a transaction that takes incomplete ones back (:mod:`.rollback`)."""
+
 
 class SlotLocks:
     """The locks that transactions hold or wait for. A transaction is known by its ID.
+
+    While ``is_closed`` is set, all slots count as locked by a recovery that has yet to begin.
 
     >>> locks = SlotLocks()
     >>> locks.acquire(b"reader", {7: False}), locks.acquire(b"writer", {7: True, 8: True})
@@ -32,11 +37,12 @@ class SlotLocks:
     [b'writer']
     """
 
-    __slots__ = ("held", "waiting", "_holders", "_queued", "_reserved")
+    __slots__ = ("held", "waiting", "is_closed", "_holders", "_queued", "_reserved")
 
     def __init__(self) -> None:
         self.held: dict[bytes, Locks] = {}  # by transaction
         self.waiting: dict[bytes, Locks] = {}  # the same, in the order of arrival
+        self.is_closed = False
         self._holders: dict[int, dict[bytes, bool]] = {}  # `held` by slot; no entry is empty
         # How many transactions, and how many ordinary requests, wait for each slot; never 0.
         self._queued: dict[int, int] = {}
@@ -44,6 +50,9 @@ class SlotLocks:
 
     def find_holder(self, slot: int, is_exclusive: bool, asker: bytes = b"") -> bytes:
         """Return a transaction other than ``asker`` whose lock conflicts with this one, or b""."""
+        return RECOVERY_PREFIX if self.is_closed else self._find_holder(slot, is_exclusive, asker)
+
+    def _find_holder(self, slot: int, is_exclusive: bool, asker: bytes) -> bytes:
         holders = self._holders
         if slot != WHOLE_SHARD:
             found = _find_conflict(holders.get(slot), is_exclusive, asker)
@@ -56,18 +65,22 @@ class SlotLocks:
 
     def has_holders(self) -> bool:
         """Return whether any transaction holds a lock."""
-        return len(self._holders) > 0
+        return self.is_closed or len(self._holders) > 0
 
     def is_any_held(self, slots: int) -> bool:
         """Return whether a transaction holds a lock on any of these slots, as bits."""
-        return any(slot == WHOLE_SHARD or slots >> slot & 1 for slot in self._holders)
+        return self.is_closed or any(
+            slot == WHOLE_SHARD or slots >> slot & 1 for slot in self._holders
+        )
 
     def acquire(self, txid: bytes, locks: Locks) -> bool:
         """Take all these locks or none. Return whether they were free.
 
         A transaction that already holds locks goes ahead of all that wait, as they may wait for it.
         """
-        if txid not in self.held and (_meets(locks, self._queued) or _meets(locks, self._reserved)):
+        if txid not in self.held and (
+            _meets(locks, self._queued) or (_meets(locks, self._reserved) and not self.is_closed)
+        ):
             return False
         if not self._are_free(txid, locks):
             return False
@@ -94,7 +107,8 @@ class SlotLocks:
     def grant(self) -> list[bytes]:
         """Give waiting transactions their locks where possible, and return those."""
         granted: list[bytes] = []
-        taken = self._reserved.copy()  # by those ahead in the queue
+        # The slots of those ahead in the queue. In a closed shard, requests wait for the recovery.
+        taken = {} if self.is_closed else self._reserved.copy()
         for txid, locks in list(self.waiting.items()):
             if not _meets(locks, taken) and self._are_free(txid, locks):
                 self._dequeue(txid)
@@ -131,7 +145,7 @@ class SlotLocks:
 
     def _are_free(self, txid: bytes, locks: Locks) -> bool:
         for slot, is_exclusive in locks.items():
-            if self.find_holder(slot, is_exclusive, txid):
+            if self._find_holder(slot, is_exclusive, txid):
                 return False
         return True
 

@@ -7,9 +7,9 @@ A request locks slots, executes steps, and may end the transaction, in that orde
 Lists of slots are numbers with spaces between them. A step is its kind, the number of its words,
 and these. ``TRANSACTION_RO`` is the same for requests that log nothing.
 
-The reply is an array: a status, the participant's fencing token, the part's time, and the replies
-of the steps in the client's protocol. After COMMIT, those of all deferred steps follow. After
-UNAVAILABLE, there is at most an error that gives the reason.
+The reply is an array: a status, the participant's fencing token, the part's time, the shard's latest
+LSN (:mod:`.dependencies`), and the replies of the steps in the client's protocol. After COMMIT,
+those of all deferred steps follow. After UNAVAILABLE, there is at most an error with the reason.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from sentrio.cluster.machine.transactions.dependencies import parse_lsns
 from sentrio.cluster.machine.transactions.locks import WHOLE_SHARD, Locks
 from sentrio.node.protocol import retries
 from sentrio.node.protocol.replies import ReplySplitter
@@ -34,6 +35,7 @@ COMMIT: Final = b"COMMIT"  # at that shard, its slots are that one and one of ea
 
 # Steps that have no reply.
 TIME: Final = b"AT"  # the transaction's time in Unix milliseconds. Without it, the node's is used
+LSNS: Final = b"AFTER"  # with COMMIT: the LSNs of the prepared parts, or that of the decision
 # The database and protocol of the next steps. If they are checked, the user, the password and the
 # context for ACL LOG follow.
 CONTEXT: Final = b"AS"
@@ -108,7 +110,8 @@ MOVING_COMMANDS: Final = (b"rename", b"renamenx", b"copy")
 # Positions in a request's arguments.
 ENDING_INDEX: Final = 6
 FIRST_STEP: Final = 8
-FIRST_REPLY: Final = 3  # the position of the first step's reply in a response
+LSN_INDEX: Final = 3  # in a response
+FIRST_REPLY: Final = 4  # the position of the first step's reply in a response
 
 
 class StepRefused(Exception):
@@ -124,9 +127,9 @@ class TransferFailed(Exception):
 
 
 class TransactionRequest:
-    """A parsed request. ``steps`` has the kind and the words of each step but TIME."""
+    """A parsed request. ``steps`` has the kind and the words of each step but TIME and LSNS."""
 
-    __slots__ = ("txid", "mode", "locks", "ending", "slots", "time", "steps")
+    __slots__ = ("txid", "mode", "locks", "ending", "slots", "time", "lsns", "steps")
 
     def __init__(self, argv: list[bytes]) -> None:
         """Parse the arguments of CLUSTER TRANSACTION. Raises ValueError."""
@@ -136,6 +139,7 @@ class TransactionRequest:
         self.ending = argv[ENDING_INDEX]
         self.slots = parse_numbers(argv[7])
         self.time = 0
+        self.lsns = b""
         self.steps: list[tuple[bytes, list[bytes]]] = []
         if not self.txid.isalnum() or self.mode not in (TRY, WAIT, MORE):
             raise ValueError("the ID or the mode is invalid")
@@ -152,6 +156,9 @@ class TransactionRequest:
                 self.time = int(argv[at + 2])
                 if not 0 < self.time < 1 << 62:
                     raise ValueError("the time is invalid")
+            elif argv[at] == LSNS:
+                self.lsns = argv[at + 2]
+                parse_lsns(self.lsns)
             else:
                 self.steps.append((argv[at], argv[at + 2 : end]))
             at = end
@@ -194,17 +201,17 @@ def add_step(request: list[bytes], kind: bytes, words: list[bytes]) -> None:
     request.extend(words)
 
 
-def encode_response(status: bytes, token: int, time: int, replies: list[bytes]) -> bytes:
+def encode_response(status: bytes, token: int, time: int, lsn: bytes, replies: list[bytes]) -> bytes:
     """Return a participant's reply. ``replies`` are encoded."""
     count = len(replies) + FIRST_REPLY
-    return b"*%d\r\n%b:%d\r\n:%d\r\n%b" % (count, status, token, time, b"".join(replies))
+    return b"*%d\r\n%b:%d\r\n:%d\r\n+%b\r\n%b" % (count, status, token, time, lsn, b"".join(replies))
 
 
 def split_response(wire: bytes) -> list[bytes]:
     r"""Return the encoded elements of a participant's reply.
 
-    >>> split_response(encode_response(DONE, 7, 1000, [b"_\r\n"]))
-    [b'+DONE\r\n', b':7\r\n', b':1000\r\n', b'_\r\n']
+    >>> split_response(encode_response(DONE, 7, 1000, b"5fe1:9", [b"_\r\n"]))
+    [b'+DONE\r\n', b':7\r\n', b':1000\r\n', b'+5fe1:9\r\n', b'_\r\n']
     """
     return ReplySplitter().feed(wire[wire.find(b"\n") + 1 :])
 

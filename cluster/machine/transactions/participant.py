@@ -32,7 +32,8 @@ from typing import Final, Protocol
 
 from sentrio.cluster.machine.checking import CHECKS_INVARIANTS
 from sentrio.cluster.machine.transactions import invariants
-from sentrio.cluster.machine.transactions.locks import WHOLE_SHARD, Locks, SlotLocks
+from sentrio.cluster.machine.transactions.dependencies import COMMIT_RECORD, SEEN_RECORD, Dependencies
+from sentrio.cluster.machine.transactions.locks import RECOVERY_PREFIX, WHOLE_SHARD, Locks, SlotLocks
 from sentrio.cluster.machine.transactions.messages import (
     COMMIT,
     DONE,
@@ -71,6 +72,10 @@ END_RECORD: Final = b"end"
 OUTCOME_RECORD: Final = b"committed"
 UNTIMED_OUTCOME_RECORD: Final = b"outcome"  # in the logs of earlier versions
 FORGET_RECORD: Final = b"forget"
+DECISION_LSN_RECORD: Final = b"lsn"  # follows the outcome that it belongs to
+
+# A change that begins with this word and two others is a record, which the commit applies and logs.
+RECORD_CHANGE: Final = b"record"
 
 
 class TransactionPart:
@@ -80,9 +85,10 @@ class TransactionPart:
     since     when the part got its locks, or was prepared
     heard     when its last request arrived
     time      what its commands take for the time, in Unix milliseconds
-    changes   what the commit executes. Only the driver knows their form
+    changes   what the commit executes. Only the driver knows their form, but see RECORD_CHANGE
     size      bytes of the changes, in memory
     decider   a slot of the deciding shard, once the part is prepared; otherwise -1
+    lsns      the LSNs of other shards that its commit relies on
     """
 
     __slots__ = (
@@ -96,6 +102,7 @@ class TransactionPart:
         "changes",
         "size",
         "decider",
+        "lsns",
     )
 
     def __init__(self, txid: bytes, link: int, since: int) -> None:
@@ -109,6 +116,7 @@ class TransactionPart:
         self.changes: list[list[bytes]] = []
         self.size = 0
         self.decider = -1
+        self.lsns = b""
 
 
 class CommitOutcome:
@@ -116,10 +124,11 @@ class CommitOutcome:
 
     At the decider, ``slots`` has its own slot, and one of each shard that may still be prepared. A
     part that has committed without its coordinator leaves its ``replies`` instead, and the slots
-    that it has ``held``. ``time`` is the transaction's, in Unix milliseconds.
+    that it has ``held``. ``time`` is the transaction's, in Unix milliseconds, and ``lsn`` the
+    decision's.
     """
 
-    __slots__ = ("slots", "held", "replies", "time", "since", "is_obsolete")
+    __slots__ = ("slots", "held", "replies", "time", "lsn", "since", "is_obsolete")
 
     def __init__(
         self, slots: list[int], held: list[int], replies: list[bytes], time: int, since: int
@@ -128,6 +137,7 @@ class CommitOutcome:
         self.held = held
         self.replies = replies
         self.time = time
+        self.lsn = b""
         self.since = since
         # It will be forgotten as soon as that can be logged. A snapshot may have a decision of
         # which only the decider's own slot is left.
@@ -175,6 +185,9 @@ class ParticipantDriver(Protocol):
     def append(self, entry: bytes) -> None:
         """Log an entry."""
 
+    def logged(self, part: TransactionPart) -> None:
+        """Note that a part across shards has just been logged as prepared or as committed."""
+
     def is_silent(self, link: int) -> bool:
         """Return whether a coordinator has sent nothing for COORDINATOR_TIMEOUT_MS."""
 
@@ -192,6 +205,7 @@ class Participant:
         self.is_active = False
         self.token = token  # must differ between processes
         self.locks = SlotLocks()
+        self.dependencies = Dependencies()
         self.parts: dict[bytes, TransactionPart] = {}  # by ID; none on a replica
         self.prepared: dict[bytes, list[bytes]] = {}  # the records of the prepared parts
         self.outcomes: dict[bytes, CommitOutcome] = {}  # oldest first
@@ -211,6 +225,18 @@ class Participant:
             part.decider, part.time, part.size = int(record[2]), int(record[3]), len(record[6])
             take_requests(record[6], MAX_LOGGED_BULK_BYTES, part.changes)
             self.locks.acquire(txid, parse_locks(record[4], record[5]))
+
+    def take_over(self, shard: bytes, epoch: int, loss: bytes) -> None:
+        """Note a promotion by the sentinels, as :meth:`.Dependencies.take_over` describes."""
+        prepared, time = list(self.prepared), self._driver.read_clock()
+        records = self.dependencies.take_over(shard, epoch, loss, prepared, time)
+        if records:
+            self._driver.append(b"".join([self._apply(record) for record in records]))
+
+    def _apply(self, record: list[bytes]) -> bytes:
+        """Apply a record of the dependencies, and return it encoded for the log."""
+        self.dependencies.apply(record)
+        return encode_request(record)
 
     def end(self) -> None:
         """Stop acting as the master. What is in the log remains."""
@@ -278,6 +304,7 @@ class Participant:
         elif request.ending == PREPARE:
             self._prepare(part, request.slots[0], now)
         elif request.ending == COMMIT:
+            part.lsns = request.lsns
             replies += self._commit(part, request.slots, False, now)
         return DONE
 
@@ -295,6 +322,8 @@ class Participant:
     ) -> bytes:
         if part is not None and part.is_started:
             return UNAVAILABLE  # the coordinator takes this node for two
+        if self.locks.is_closed and not request.txid.startswith(RECOVERY_PREFIX):
+            return UNAVAILABLE
         if self.retained > 2 * MAX_RETAINED_BYTES or not self._driver.may_lock(request.locks):
             return UNAVAILABLE
         if part is not None:
@@ -328,6 +357,7 @@ class Participant:
             return LOST
         if request.ending == COMMIT and not request.slots:  # with slots, it is for the decider
             part.time = request.time or part.time
+            part.lsns = request.lsns
             replies += self._commit(part, [], False, part.since)
         elif request.ending == RELEASE:
             self._abort(part)
@@ -378,7 +408,11 @@ class Participant:
         numbers = [b"%d" % decider, b"%d" % part.time]
         record = [PREPARE_RECORD, part.txid, *numbers, shared, exclusive, changes]
         self.prepared[part.txid] = record
-        self._driver.append(encode_request(record))
+        entry = encode_request(record)
+        if lsn := self.dependencies.assign():
+            entry += self._apply([SEEN_RECORD, lsn])
+        self._driver.append(entry)
+        self._driver.logged(part)
 
     def _commit(
         self, part: TransactionPart, slots: list[int], keeps_replies: bool, now: int
@@ -388,21 +422,33 @@ class Participant:
         assert (part.decider >= 0) == (part.txid in self.prepared)
         assert not (slots and part.decider >= 0), "a prepared part cannot decide"
         held = list(self.locks.held[part.txid]) if keeps_replies else []
+        records: list[list[bytes]] = []
+        if part.changes and part.changes[-1][0] == RECORD_CHANGE:
+            records.append(part.changes.pop())
 
         def make_entry(replies: list[bytes]) -> bytes:
             entry = b""
             if self.prepared.pop(part.txid, None) is not None:
                 entry = encode_request([END_RECORD, part.txid])
+            for change in records:
+                entry += self._apply(change[3:])
+            lsn = self.dependencies.assign() if slots else b""
+            if lsns := (lsn + b" " + part.lsns).strip():
+                entry += self._apply([COMMIT_RECORD, part.txid, b"%d" % part.time, lsns])
             if slots or keeps_replies:
                 kept = replies if keeps_replies else []
                 outcome = CommitOutcome(slots, held, kept, part.time, now)
+                outcome.lsn = lsn
                 self._keep(part.txid, outcome)
                 entry += _encode_outcome(part.txid, outcome)
             return entry
 
         self._remove(part)  # first, so that clients which are blocked on its keys can be served
         self.committed += 1
-        return self._driver.commit(part, make_entry)
+        replies = self._driver.commit(part, make_entry)
+        if slots or part.decider >= 0:
+            self._driver.logged(part)
+        return replies
 
     def _abort(self, part: TransactionPart) -> None:
         assert (part.decider >= 0) == (part.txid in self.prepared)
@@ -472,7 +518,8 @@ class Participant:
         if txid in self.prepared:
             return IS_PREPARED
         if txid in self.outcomes:
-            return f"{IS_COMMITTED} {self.outcomes[txid].time}"
+            outcome = self.outcomes[txid]
+            return f"{IS_COMMITTED} {outcome.time} {outcome.lsn.decode()}".rstrip()
         part, token = self.parts.get(txid), self.token
         if part is not None:
             self._abort(part)
@@ -483,7 +530,7 @@ class Participant:
 
     def learn(self, slot: int, txid: bytes, answer: str, now: int) -> None:
         """Process what the owner of a slot has answered about a transaction."""
-        state, _, time = answer.partition(" ")
+        state, time, lsn = [*answer.split(" "), "", ""][:3]
         if state not in (IS_COMMITTED, IS_ABSENT, IS_PREPARED):
             return
         outcome = self.outcomes.get(txid)
@@ -495,6 +542,7 @@ class Participant:
             self.resolved += 1
             if state == IS_COMMITTED:
                 part.time = int(time or 0) or part.time
+                part.lsns = lsn.encode()
                 self._commit(part, [], True, now)
             else:
                 self._abort(part)
@@ -512,6 +560,7 @@ class Participant:
         """Return an entry with the whole logged state."""
         records = [encode_request(record) for record in self.prepared.values()]
         records += [_encode_outcome(txid, outcome) for txid, outcome in self.outcomes.items()]
+        records += [encode_request(record) for record in self.dependencies.dump()]
         return b"".join(records)
 
     def clear(self) -> None:
@@ -519,6 +568,7 @@ class Participant:
         self.prepared = {}
         self.outcomes = {}
         self.retained = 0
+        self.dependencies.clear()
 
     def replay(self, entry: bytes, now: int) -> None:
         """Apply an entry of the log. Raises ValueError."""
@@ -538,11 +588,16 @@ class Participant:
             elif kind == FORGET_RECORD:
                 for txid in record[1:]:
                     self._drop(txid)
+            elif kind == DECISION_LSN_RECORD and len(record) == 3 and record[1] in self.outcomes:
+                self.outcomes[record[1]].lsn = record[2]
             else:
-                raise ValueError(f"the record {kind!r} is unknown or incomplete")
+                self.dependencies.apply(record)
 
 
 def _encode_outcome(txid: bytes, outcome: CommitOutcome) -> bytes:
     slots, held = format_numbers(outcome.slots), format_numbers(outcome.held)
     time = b"%d" % outcome.time
-    return encode_request([OUTCOME_RECORD, txid, time, slots, held, *outcome.replies])
+    entry = encode_request([OUTCOME_RECORD, txid, time, slots, held, *outcome.replies])
+    if outcome.lsn:
+        entry += encode_request([DECISION_LSN_RECORD, txid, outcome.lsn])
+    return entry

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.cluster.machine.transactions.messages import (
     TransactionRequest,
 )
-from sentrio.cluster.mode.commands.family import ClusterFamily, parse_slot
+from sentrio.cluster.mode.commands.family import DISABLED, ClusterFamily, parse_slot
 from sentrio.node.engine.arguments import arity_error
 from sentrio.node.engine.command import WRITE, Group
 from sentrio.node.engine.session import Session
@@ -20,6 +20,7 @@ from sentrio.node.protocol.resp import OK, Encoded, Reply, ReplyError
 if TYPE_CHECKING:
     from sentrio.cluster.mode.component import ClusterMode
     from sentrio.cluster.mode.migration.open_slots import OpenSlots
+    from sentrio.cluster.mode.recovery.steps import RecoverySteps
     from sentrio.node.engine.engine import Engine
 
 GROUP: Final = Group("cluster")
@@ -38,10 +39,15 @@ class TransactionCommands(ClusterFamily):
     """CLUSTER TRANSACTION and its relatives."""
 
     def __init__(
-        self, engine: Engine, cluster: ClusterMode | None, open_slots: OpenSlots | None = None
+        self,
+        engine: Engine,
+        cluster: ClusterMode | None,
+        open_slots: OpenSlots | None = None,
+        recovery: RecoverySteps | None = None,
     ) -> None:
         super().__init__(engine, cluster)
         self._open_slots = open_slots
+        self._recovery = recovery
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
@@ -105,6 +111,26 @@ class TransactionCommands(ClusterFamily):
         for txid in argv[2:]:
             participant.forget(txid)
         return OK
+
+    @GROUP.command(
+        "cluster|transaction_recovery",
+        -3,
+        f"write {FLAGS}",
+        since="7.4.0",
+        complexity="O(N) for N bytes of the append-only file, in the background.",
+        summary="Takes part in the rollback of transactions that a power cut has left incomplete.",
+        syntax="step:string [argument:string [argument:string ...]]",
+        categories="-write",
+        doc_flags=("syscmd",),
+    )
+    def recover(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Return the reply to a step (:mod:`sentrio.cluster.mode.recovery.messages`)."""
+        if self._recovery is None:
+            raise ReplyError(DISABLED)
+        try:
+            return self._recovery.execute(ctx, argv[2].upper(), argv[3:])
+        except (ValueError, IndexError) as error:
+            raise ReplyError(f"ERR The recovery's request is malformed: {error}".encode()) from None
 
     # Each question makes open transactions start again. The user of the nodes may always ask
     # (`node/acl/selector.py`).

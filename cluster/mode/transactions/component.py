@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.machine.transactions.locks import WHOLE_SHARD, Locks
+from sentrio.cluster.machine.transactions.locks import RECOVERY_PREFIX, WHOLE_SHARD, Locks
 from sentrio.cluster.machine.transactions.messages import (
     GRANTED,
     IS_ELSEWHERE,
@@ -19,6 +19,7 @@ from sentrio.cluster.machine.transactions.messages import (
 )
 from sentrio.cluster.machine.transactions.participant import (
     COORDINATOR_TIMEOUT_MS,
+    PREPARE_RECORD,
     Participant,
     TransactionPart,
 )
@@ -26,6 +27,7 @@ from sentrio.cluster.mode.migration.dialer import MigrationDialer, Rejected
 from sentrio.cluster.mode.tasks import TaskComponent
 from sentrio.cluster.mode.transactions.expirations import Expirations
 from sentrio.cluster.mode.transactions.guard import LockGuard
+from sentrio.cluster.mode.transactions.log_units import changes_all_keys
 from sentrio.cluster.mode.transactions.workspace import LOG_NAME, Workspace
 from sentrio.node.composition import DATA_GROUPS, NodeComponents
 from sentrio.node.engine.component import MAX_IDLE_SECONDS
@@ -131,7 +133,8 @@ class ShardTransactions(TaskComponent):
         if part is not None:
             time = part.time
             part.heard = self._now()  # the coordinator has had to wait for the steps
-        return encode_response(status, self.participant.token, time, replies)
+        lsn = self.participant.dependencies.latest
+        return encode_response(status, self.participant.token, time, lsn, replies)
 
     def answer(self, slot: int, txid: bytes) -> str:
         """Return the state of a transaction to a node that takes this one for a slot's owner."""
@@ -151,6 +154,13 @@ class ShardTransactions(TaskComponent):
             self.participant.disconnect(session.id)
 
     # Locks.
+
+    def set_closed(self, is_closed: bool) -> None:
+        """Make all requests for keys wait for a recovery, or let them run again."""
+        if is_closed != self.participant.locks.is_closed:
+            self.participant.locks.is_closed = is_closed
+            self._guard.is_due = True
+            self._start_guarding()
 
     def _start_guarding(self) -> None:
         if not self._is_guarding:
@@ -179,7 +189,8 @@ class ShardTransactions(TaskComponent):
             return
         self._guard.resume()
         for part in self.participant.grant(self._now()):
-            self.engine.sessions[part.link].send(b"%b%b\r\n" % (GRANTED, part.txid))
+            if not part.txid.startswith(RECOVERY_PREFIX):  # its coordinator polls
+                self.engine.sessions[part.link].send(b"%b%b\r\n" % (GRANTED, part.txid))
 
     # Time.
 
@@ -198,7 +209,7 @@ class ShardTransactions(TaskComponent):
         self._guard.tick()
         self._pass_locks_on()
         is_needed = participant.is_active and (participant.parts or participant.outcomes)
-        if not is_needed and not self._guard.waiting:
+        if not is_needed and not self._guard.waiting and not participant.locks.is_closed:
             self._stop_guarding()
 
     def idle_time(self) -> float:
@@ -263,6 +274,13 @@ class ShardTransactions(TaskComponent):
     def append(self, entry: bytes) -> None:
         self.engine.propagation.log_entry(LOG_NAME, entry)
 
+    def logged(self, part: TransactionPart) -> None:
+        # A rollback could not take these rare parts back, so a power cut must not tear them.
+        if part.txid.startswith(RECOVERY_PREFIX) or changes_all_keys(part):
+            if self.participant.dependencies.shard:
+                self.engine.propagation.settle_background()
+                self._cluster.sync.sync_aof()
+
     def is_silent(self, link: int) -> bool:
         silence = self.engine.keyspace.now - self.engine.sessions[link].last_read_ms
         return silence >= COORDINATOR_TIMEOUT_MS and self._ticked_at - self._stalled_at >= STALL_MS
@@ -322,7 +340,7 @@ class ShardTransactions(TaskComponent):
 
     def _needs_expired_keys(self, aux: dict[bytes, bytes]) -> bool:
         """Return whether keys of a snapshot may be locked. Those expire only after the commit."""
-        return LOG_NAME in aux or bool(self.participant.parts)
+        return PREPARE_RECORD in aux.get(LOG_NAME, b"") or bool(self.participant.parts)
 
     def dump(self) -> bytes:
         return self.participant.dump()

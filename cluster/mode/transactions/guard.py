@@ -24,11 +24,15 @@ IS_LOCKED: Final = Error(
     b"TRYAGAIN The slot is locked by a transaction over several slots. If this lasts, a shard of "
     b"that transaction has no master."
 )
+IS_CLOSED: Final = Error(
+    b"TRYAGAIN The shard has lost its last writes, and waits for the other masters to check its "
+    b"transactions. See sync_last_rollback in INFO."
+)
 SLOT_COMMANDS: Final = (b"cluster|setslot", b"cluster|flushslot")
 UNLOCKED_COMMANDS: Final = frozenset(
     (
         *(b"cluster|transaction", b"cluster|transaction_ro", b"cluster|transaction_status"),
-        *SHARD_CHANNEL_COMMANDS,
+        *(b"cluster|transaction_recovery", *SHARD_CHANNEL_COMMANDS),
     )
 )
 # Commands that see keys, although they neither name them nor are flagged as reads.
@@ -70,7 +74,7 @@ class LockGuard:
         if len(argv) == FIRST_STEP and command.name == b"cluster|transaction_ro":
             if argv[ENDING_INDEX] == RELEASE:  # a later guard may refuse it, with BUSY for example
                 self._participant.note_release(argv[2])
-        if self._participant.parts or self._participant.outcomes:
+        if self._participant.parts or self._participant.outcomes or self._locks.is_closed:
             for each, words in list_requests(session, command, argv):
                 slot = self._find_conflict(session, each, words)
                 if slot >= 0:
@@ -114,7 +118,8 @@ class LockGuard:
         began_ns = now_ns if earlier is None else earlier.began_ns
         if session.wake is None or now_ns - began_ns > self._find_limit(session, slot):
             self.forget(session)
-            return self._redirector.refuse(session, command, IS_LOCKED)
+            error = IS_CLOSED if self._locks.is_closed else IS_LOCKED
+            return self._redirector.refuse(session, command, error)
         # Renewing a reservation would make this request due again, without end.
         if earlier is None or earlier.slot != slot:
             self.forget(session)

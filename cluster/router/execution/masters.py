@@ -105,7 +105,7 @@ class Masters(CoordinatorDriver):
         """End waits for locks that take too long, and send heartbeats."""
         for txid, wait in list(self._waits.items()):
             if now_ns > wait.deadline_ns and self._end_wait(txid) is not None:
-                wait.receiver.take(wait.request, encode_response(LOCKED, 0, 0, []))
+                wait.receiver.take(wait.request, encode_response(LOCKED, 0, 0, b"", []))
         forgotten, self._forgotten = self._forgotten, {}
         for master, ids in forgotten.items():
             self.post(master, FORGET + ids, None)

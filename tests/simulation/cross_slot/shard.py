@@ -58,7 +58,8 @@ class Shard:
 
     def encode(self, request: TransactionRequest, status: bytes, replies: list[bytes]) -> bytes:
         """Return the reply to a request."""
-        return encode_response(status, self.participant.token, self.find_time(request), replies)
+        time = self.find_time(request)
+        return encode_response(status, self.participant.token, time, b"", replies)
 
     def find_time(self, request: TransactionRequest) -> int:
         """Return the time of a request's part, or 0 if that has ended."""
@@ -176,6 +177,9 @@ class Shard:
 
     def append(self, entry: bytes) -> None:
         self.write({}, entry)
+
+    def logged(self, part: TransactionPart) -> None:
+        return None  # this world has no power cuts
 
     def is_silent(self, link: int) -> bool:
         return link in self._world.silent_links

@@ -31,7 +31,7 @@ def hide_token(
     shard: Shard, request: TransactionRequest, status: bytes, replies: list[bytes]
 ) -> bytes:
     """The coordinator does not notice that a question has overtaken its locks."""
-    return encode_response(status, 1, shard.find_time(request), replies)
+    return encode_response(status, 1, shard.find_time(request), b"", replies)
 
 
 def trust_readers(
@@ -40,7 +40,7 @@ def trust_readers(
     """A shard that was only read need not have kept its locks."""
     if status == LOST and request.ending == RELEASE and not request.steps:
         status = DONE
-    return encode_response(status, shard.participant.token, shard.find_time(request), replies)
+    return encode_response(status, shard.participant.token, shard.find_time(request), b"", replies)
 
 
 def abort_alone(shard: Shard, questions: list[tuple[int, bytes]]) -> None:

@@ -1,0 +1,162 @@
+"""Finds what a shard must take back so that no transaction remains half applied.
+
+A transaction is *void* if a shard has lost its part (:mod:`.dependencies`). The keys that it has
+written are then *tainted*, and each later write that uses a tainted key is void, too. If that write
+belongs to another transaction across shards, all its parts are void. The shards therefore pass the
+void transactions on to each other until none finds a new one.
+
+A void write always comes later than the write that it depends on, so the search never goes back
+beyond the lost moments. What is left is a serial history: each write that stays has found its keys
+as it would have without the void ones.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.cluster.machine.transactions.dependencies import Gap, parse_lsns
+from sentrio.cluster.machine.transactions.locks import RECOVERY_PREFIX
+
+IN_SNAPSHOT: Final = "a transaction is older than the base of the append-only file"
+
+
+class CannotRollBack(Exception):
+    """The rollback is impossible, or would lose more than the last moments. The text says why."""
+
+
+class Commit:
+    """A transaction across shards: its ID, its time in Unix milliseconds, and known LSNs."""
+
+    __slots__ = ("txid", "time", "lsns")
+
+    def __init__(self, txid: bytes, time: int, lsns: bytes) -> None:
+        self.txid = txid
+        self.time = time
+        self.lsns = lsns
+
+
+class LogUnit:
+    """One command of the log, or one MULTI with its commands.
+
+    file, end   its file's place in the manifest, and the offset after it
+    db          the database that is selected at its beginning
+    time        when it was logged, in Unix milliseconds; 0 if unknown
+    commit      the transaction across shards of which it is a part, if any
+    summary     the LSNs of a ``seen`` record
+    keys        those that it names
+    written     those of them that it may change
+    is_global   it changes keys that it does not name, as FLUSHALL does
+    """
+
+    __slots__ = (
+        *("file", "end", "db", "time", "commands", "commit", "summary"),
+        *("keys", "written", "is_global"),
+    )
+
+    def __init__(self, file: int, db: int, time: int) -> None:
+        self.file = file
+        self.end = 0
+        self.db = db
+        self.time = time
+        self.commands: list[list[bytes]] = []
+        self.commit: Commit | None = None
+        self.summary = b""
+        self.keys: list[bytes] = []
+        self.written: list[bytes] = []
+        self.is_global = False
+
+
+class Trace:
+    """One pass over a shard's log. Call :meth:`add` for each unit in order, then :meth:`finish`.
+
+    ``void`` has the transactions that all shards have found so far. A write that is more than
+    ``window_ms`` younger than the first of them is never given up.
+
+    units     the void units
+    found     the void transactions that were not known
+    tainted   the keys whose values must be restored
+    touched   those, and the keys that were tainted until they were deleted
+    """
+
+    def __init__(
+        self, shard: bytes, gaps: list[Gap], void: dict[bytes, Commit], window_ms: int
+    ) -> None:
+        self.units: list[LogUnit] = []
+        self.found: list[Commit] = []
+        self.tainted: set[bytes] = set()
+        self.touched: set[bytes] = set()
+        self._shard = shard
+        self._gaps = gaps
+        self._void = void
+        self._window_ms = window_ms
+        self._undecided = {txid for gap in gaps for txid in gap.prepared}
+        self._began = min([commit.time for commit in void.values()], default=0)
+        self._missing = {txid for txid, commit in void.items() if self._is_expected(commit)}
+
+    def _is_expected(self, commit: Commit) -> bool:
+        """Return whether this shard has committed a part of a transaction, and not lost it."""
+        for gap in self._gaps:
+            if gap.shard == self._shard and commit.txid in gap.prepared:
+                return False
+        for shard, number in parse_lsns(commit.lsns):
+            if shard == self._shard:
+                return not any(gap.has(shard, number) for gap in self._gaps)
+        return False
+
+    def may_find(self, seen: dict[bytes, int]) -> bool:
+        """Return whether a log with these highest numbers has to be read."""
+        is_exposed = any(seen.get(gap.shard, 0) > gap.low for gap in self._gaps)
+        return bool(seen) and (is_exposed or bool(self._void) or bool(self._undecided))
+
+    def _is_lost(self, lsns: bytes) -> bool:
+        return any(gap.has(*lsn) for lsn in parse_lsns(lsns) for gap in self._gaps)
+
+    def add(self, unit: LogUnit) -> None:
+        """Process the next unit. Raises CannotRollBack."""
+        if unit.summary and self._is_lost(unit.summary):
+            raise CannotRollBack(IN_SNAPSHOT)
+        commit = unit.commit
+        if commit is not None and (
+            commit.txid in self._void
+            or commit.txid in self._undecided
+            or self._is_lost(commit.lsns)
+        ):
+            self._take_back(unit)
+        elif not self.tainted:
+            return
+        elif unit.is_global:
+            raise CannotRollBack("a later command has changed whole databases")
+        elif commit is None and _is_deletion(unit):
+            self.tainted.difference_update(unit.keys)  # expiry must not count as a later write
+        elif not self.tainted.isdisjoint(unit.keys):
+            self._take_back(unit)
+
+    def _take_back(self, unit: LogUnit) -> None:
+        commit = unit.commit
+        time = unit.time if commit is None else commit.time
+        self._began = self._began or time
+        if time - self._began > self._window_ms:
+            raise CannotRollBack(
+                f"their keys were written {(time - self._began) // 1000} s later, which is beyond "
+                "cluster-rollback-window"
+            )
+        if unit.is_global or (commit is not None and commit.txid.startswith(RECOVERY_PREFIX)):
+            raise CannotRollBack("one of them cannot be taken back key by key")
+        self.units.append(unit)
+        self.tainted.update(unit.written)
+        self.touched.update(unit.written)
+        if commit is not None:
+            self._missing.discard(commit.txid)
+            known = self._void.get(commit.txid)
+            # Only the decider's record names all shards.
+            if known is None or len(commit.lsns) > len(known.lsns):
+                self.found.append(commit)
+
+    def finish(self) -> None:
+        """Raise CannotRollBack if this shard has a part of a void transaction, but not its log."""
+        if self._missing:
+            raise CannotRollBack(IN_SNAPSHOT)
+
+
+def _is_deletion(unit: LogUnit) -> bool:
+    return all(argv[0].upper() in (b"DEL", b"UNLINK", b"SELECT", b"ECHO") for argv in unit.commands)

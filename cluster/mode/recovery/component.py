@@ -1,0 +1,172 @@
+"""Keeps clients away from a shard that has lost the end of its log, and starts the recovery."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from sentrio.cluster.machine.transactions.locks import RECOVERY_PREFIX
+from sentrio.cluster.machine.transactions.messages import COMMIT
+from sentrio.cluster.mode.migration.dialer import MigrationDialer
+from sentrio.cluster.mode.recovery.coordinator import RecoveryAttempt
+from sentrio.cluster.mode.recovery.peers import Peer, Unavailable, gather, list_masters
+from sentrio.cluster.mode.recovery.steps import RecoverySteps
+from sentrio.cluster.mode.tasks import TaskComponent
+from sentrio.node.engine.component import MAX_IDLE_SECONDS
+from sentrio.node.engine.information import Fields, Section
+from sentrio.node.protocol.resp import ReplyError
+
+if TYPE_CHECKING:
+    from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.node.composition import NodeComponents
+    from sentrio.node.server.server import Server
+
+RETRY_SECONDS: Final = 0.1
+MAX_RETRY_SECONDS: Final = 1.0
+FSYNC_POLL_SECONDS: Final = 0.5
+
+
+class CutRecovery(TaskComponent):
+    """The recovery of one node. ``steps`` is its side as a participant."""
+
+    def __init__(self, server: Server, cluster: ClusterMode, node: NodeComponents) -> None:
+        super().__init__(server.engine)
+        self.steps = RecoverySteps(server, cluster, node.aof)
+        self._server = server
+        self._cluster = cluster
+        self._participant = cluster.transactions.participant
+        self._dependencies = self._participant.dependencies
+        self._dialer = MigrationDialer(server, cluster)
+        self._is_recovering = False
+        self._loading_at = 0  # when another master was last seen loading, in Unix milliseconds
+        self._obstacle = ""  # why the last attempt has failed
+        self._has_gaps = False  # as last logged
+        self._durable_commits = 0  # how many of the log's commits all shards are known to keep
+        cluster.sync.on_take_over.append(self._take_over)
+        node.aof.await_base = self._await_durability
+
+    def _take_over(self) -> None:
+        in_sync = self._cluster.sync.in_sync
+        assert in_sync is not None
+        record = in_sync.record
+        self._participant.take_over(record.shard.encode(), record.master_epoch, record.loss.encode())
+        self.tick(0)
+
+    def tick(self, now_ns: int) -> None:
+        gaps = self._dependencies.gaps if self._cluster.sync.in_sync is not None else []
+        timeout = self._server.config.integer("cluster-recovery-timeout")
+        since = max([self._loading_at, *(gap.since for gap in gaps)])
+        is_waiting = bool(gaps) and self.engine.keyspace.now < since + timeout
+        if gaps and not is_waiting and self._participant.locks.is_closed:
+            self._server.log.warning(
+                "This shard serves again, although transactions across shards may be incomplete. "
+                f"They are checked when all masters are back. Waiting for {self._obstacle}"
+            )
+        self._cluster.transactions.set_closed(is_waiting)
+        if gaps and not self._is_recovering:
+            self._is_recovering = self.spawn(self._recover)
+        if self._has_gaps and not gaps and self._dependencies.report:
+            self._server.log.warning(f"Recovery: {self._dependencies.report.decode()}.")
+        self._has_gaps = bool(gaps)
+
+    def idle_time(self) -> float:
+        return 0.0 if self._participant.locks.is_closed else MAX_IDLE_SECONDS
+
+    @contextlib.asynccontextmanager
+    async def _connect(self) -> AsyncIterator[list[Peer]]:
+        peers = [Peer(node, self._dialer) for node in list_masters(self._cluster.state)]
+        try:
+            yield peers
+        finally:
+            for peer in peers:
+                await peer.aclose()
+
+    # Closing gaps.
+
+    async def _recover(self) -> None:
+        delay = RETRY_SECONDS
+        while self._dependencies.gaps and self._cluster.sync.in_sync is not None:
+            try:
+                async with self._connect() as peers:
+                    await self._attempt(peers)
+            except Unavailable as error:
+                self._obstacle = str(error)
+                if error.is_loading and self._participant.locks.is_closed:
+                    self._loading_at = self.engine.keyspace.now
+            self.tick(0)
+            await trio.sleep(delay)
+            delay = min(delay * 1.5, MAX_RETRY_SECONDS)
+        self._is_recovering = False
+
+    async def _attempt(self, peers: list[Peer]) -> None:
+        """Close all gaps, unless that is up to another master. Raises Unavailable."""
+        state = self._cluster.state
+        own = next((peer for peer in peers if peer.node is state.myself), None)
+        if own is None:
+            own = Peer(state.myself, self._dialer)
+            raise Unavailable(own.node, "it has no slots")
+        for peer in peers[: peers.index(own)]:
+            status = await peer.fetch_status()
+            if status is not None and status.gaps:
+                return
+        statuses = await gather(peers, Peer.fetch_status)
+        peers = [peer for peer, status in zip(peers, statuses, strict=True) if status is not None]
+        any_slots = {node: slot for slot, node in enumerate(state.owners)}
+        if any(peer.node not in any_slots for peer in peers):
+            return
+        txid = b"%b%016x" % (RECOVERY_PREFIX, self.engine.keyspace.random.getrandbits(64))
+        slots = {peer: any_slots[peer.node] for peer in peers}
+        window_ms = self._server.config.integer("cluster-rollback-window")
+        await RecoveryAttempt(txid, peers, own, slots, window_ms).run(partial(self._decide, txid))
+
+    def _decide(
+        self, txid: bytes, slots: list[int], lsns: list[bytes], rolls_back: bytes, report: bytes
+    ) -> None:
+        self.engine.refresh()
+        try:
+            if self.engine.suspension.is_active or not self._cluster.transactions.may_log():
+                raise ReplyError(b"it may not write now")
+            self.steps.end(txid, COMMIT, slots if lsns else [], lsns, rolls_back, report)
+        except ReplyError as error:
+            raise Unavailable(self._cluster.state.myself, error.text.decode()) from None
+
+    # Rewrites of the append-only file.
+
+    async def _await_durability(self) -> None:
+        """Wait until no power cut can make any commit so far incomplete.
+
+        A new base replaces the log from which such a commit would be rolled back. A commit may
+        depend on others through any shard, so all masters must have synced their logs.
+        """
+        commits = self._dependencies.commits
+        wanted: dict[str, int] = {}
+        while commits != self._durable_commits:
+            with contextlib.suppress(Unavailable):
+                async with self._connect() as peers:
+                    statuses = await gather(peers, Peer.fetch_status)
+                lacking = [
+                    status.durable_offset < wanted.setdefault(peer.node.name, status.offset)
+                    or status.gaps > 0
+                    for peer, status in zip(peers, statuses, strict=True)
+                    if status is not None
+                ]
+                if not any(lacking):
+                    self._durable_commits = commits
+                    return
+            await trio.sleep(FSYNC_POLL_SECONDS)
+
+    # INFO.
+
+    def sections(self) -> Sequence[Section]:
+        return (Section("Replication", self._collect),)
+
+    def _collect(self) -> Fields:
+        report = self._dependencies.report.decode()
+        if self._dependencies.gaps:
+            report = "transactions across shards have yet to be checked"
+            report += f". Waiting for {self._obstacle}" if self._obstacle else ""
+        return [("sync_last_rollback", report)] if report else []

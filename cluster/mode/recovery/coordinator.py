@@ -1,0 +1,145 @@
+"""One attempt to close the gaps of all shards, as a transaction that this master decides."""
+
+from __future__ import annotations
+
+import contextlib
+import datetime as dt
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import trio
+
+from sentrio.cluster.machine.transactions.dependencies import Gap
+from sentrio.cluster.machine.transactions.participant import COORDINATOR_TIMEOUT_MS
+from sentrio.cluster.machine.transactions.rollback import CannotRollBack, Commit
+from sentrio.cluster.mode.recovery import messages
+from sentrio.cluster.mode.recovery.peers import Peer, Unavailable, gather
+from sentrio.node.client.codec import Reply
+
+POLL_SECONDS: Final = 0.005
+MAX_POLL_SECONDS: Final = 0.1
+KEEP_ALIVE_SECONDS: Final = COORDINATOR_TIMEOUT_MS / 4000
+LOCK_TIMEOUT_SECONDS: Final = 2.0  # for all shards. Those that are locked serve nobody meanwhile
+NOTHING_TO_DO: Final = "no transaction across shards was incomplete"
+
+# Logs the decision. It gets the slots and the LSNs of the prepared parts, and PREPARE's last words.
+Decide = Callable[[list[int], list[bytes], bytes, bytes], None]
+
+
+class RecoveryAttempt:
+    """``slots`` has one slot of each of the ``peers``, which include this master, ``own``."""
+
+    def __init__(
+        self, txid: bytes, peers: Sequence[Peer], own: Peer, slots: dict[Peer, int], window_ms: int
+    ) -> None:
+        self._txid = txid
+        self._peers = peers
+        self._own = own
+        self._slots = slots
+        self._window_ms = window_ms
+        self._void: dict[bytes, Commit] = {}
+
+    async def run(self, decide: Decide) -> None:
+        """Lock all shards, roll back if possible, and call ``decide``. Raises Unavailable.
+
+        The prepared shards ask for the decision when their connections have been closed.
+        """
+        failure: Unavailable | None = None
+        async with trio.open_nursery() as nursery:
+            try:
+                gaps: list[Gap] = []
+                deadline = trio.current_time() + LOCK_TIMEOUT_SECONDS + len(self._peers) / 20
+                for peer in self._peers:
+                    gaps += await self._lock(peer, deadline)
+                    nursery.start_soon(self._keep_alive, peer)
+                await self._recover(gaps, decide)
+            except Unavailable as error:
+                failure = error
+            nursery.cancel_scope.cancel()
+        if failure is not None:
+            raise failure
+
+    async def _lock(self, peer: Peer, deadline: float) -> list[Gap]:
+        numbers = (b"%d" % self._slots[peer], b"%d" % peer.node.slot_count)
+        with trio.move_on_at(deadline):
+            return messages.decode_gaps(await _wait(peer, messages.LOCK, self._txid, *numbers))
+        raise Unavailable(peer.node, "a transaction keeps its slots locked")
+
+    async def _keep_alive(self, peer: Peer) -> None:
+        with contextlib.suppress(Unavailable):  # the next step finds that out, too
+            while True:
+                await trio.sleep(KEEP_ALIVE_SECONDS)
+                await peer.call(messages.POLL, self._txid)
+
+    async def _recover(self, gaps: list[Gap], decide: Decide) -> None:
+        began = dt.datetime.fromtimestamp(max([gap.since for gap in gaps], default=0) / 1000, dt.UTC)
+        suffix = began.strftime("%Y%m%dT%H%M%SZ.aof")
+        try:
+            await self._trace(gaps)
+            report, rolls_back = NOTHING_TO_DO, bool(self._void)
+            if rolls_back:
+                await self._work(messages.RESTORE)
+                name = f"rolled-back-{suffix}"
+                count = await self._set_aside(name)
+                report = (
+                    f"{count} writes were rolled back, since they belong to incomplete "
+                    f"transactions across shards or depend on those. They are in the file {name} "
+                    "of each master that had any"
+                )
+        except CannotRollBack as error:
+            name, rolls_back = f"incomplete-{suffix}", False
+            with contextlib.suppress(CannotRollBack):
+                await self._set_aside(name)
+            report = (
+                f"transactions across shards may be incomplete, and were not rolled back: {error}. "
+                f"The writes that were found are in the file {name} of each master that had any"
+            )
+        others = [peer for peer in self._peers if peer is not self._own]
+        words = (b"%d" % rolls_back, report.encode())
+        decider = b"%d" % self._slots[self._own]
+        lsns = await gather(
+            others, lambda peer: peer.call(messages.PREPARE, self._txid, decider, *words)
+        )
+        decide([self._slots[peer] for peer in (self._own, *others)], lsns, *words)
+
+    async def _trace(self, gaps: list[Gap]) -> None:
+        """Collect the void transactions. Raises CannotRollBack."""
+        words = (b"%d" % self._window_ms, messages.encode_gaps(gaps))
+        is_growing = True
+        while is_growing:
+            void = messages.encode_commits(self._void.values())
+            found = await self._work(messages.TRACE, *words, void)
+            is_growing = bool(found)
+            for commit in sorted(found, key=lambda commit: len(commit.lsns)):
+                self._void[commit.txid] = commit
+
+    async def _work(self, step: bytes, *words: bytes) -> list[Commit]:
+        """Let all shards do a step, and return what they have found. Raises CannotRollBack."""
+
+        async def work(peer: Peer) -> Reply:
+            await peer.call(step, self._txid, *words)
+            return await _wait(peer, messages.POLL, self._txid)
+
+        found: list[Commit] = []
+        for obstacle, commits in await gather(self._peers, work):
+            if obstacle:
+                raise CannotRollBack(obstacle.decode())
+            found += messages.decode_commits(commits).values()
+        return found
+
+    async def _set_aside(self, name: str) -> int:
+        words = (messages.SET_ASIDE, self._txid, name.encode())
+        counts = await gather(self._peers, lambda peer: peer.call(*words))
+        for count in counts:
+            if isinstance(count, bytes):
+                raise CannotRollBack(count.decode())
+        return sum(counts)
+
+
+async def _wait(peer: Peer, *words: bytes) -> Reply:
+    """Repeat a request until its reply is not null."""
+    delay = POLL_SECONDS
+    while (reply := await peer.call(*words)) is None:
+        await trio.sleep(delay)
+        delay = min(2 * delay, MAX_POLL_SECONDS)
+    return reply

@@ -1,0 +1,111 @@
+"""Reads a running node's own append-only file, in chunks between which other tasks run."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from sentrio.cluster.machine.transactions.rollback import CannotRollBack, LogUnit
+from sentrio.cluster.mode.transactions.log_units import UnitParser, read_entry
+from sentrio.cluster.mode.transactions.workspace import LOG_NAME
+from sentrio.node.persistence.aof import ON
+from sentrio.node.persistence.aof_parser import AofFormatError
+from sentrio.node.persistence.loading import check_end
+from sentrio.node.rdb.format import MAGIC, RdbError
+from sentrio.node.rdb.reader import RdbReader, Record
+
+if TYPE_CHECKING:
+    from collections.abc import Generator
+
+    from sentrio.node.persistence.aof import AppendOnlyFile
+    from sentrio.node.server.server import Server
+
+CHUNK_BYTES: Final = 32 * 1024
+
+
+class LogFiles:
+    """The files of the log, as far as they are written now. Methods raise CannotRollBack.
+
+    ``sources`` has the keys from which each key was computed, in the part that has been read.
+    """
+
+    def __init__(self, server: Server, aof: AppendOnlyFile) -> None:
+        aof.writer.flush(force=True)
+        if aof.state != ON or aof.writer.buffered:
+            raise CannotRollBack("a master has no complete append-only file")
+        self.sources: dict[bytes, set[bytes]] = {}
+        self._engine = server.engine
+        self._files = server.files
+        directory = aof.directory
+        names = [file.name for file in directory.manifest.files]
+        self._paths = [directory.path_of(name) for name in names]
+        self._sizes = [directory.file_size(name) for name in names]
+
+    async def read(
+        self,
+        on_unit: Callable[[LogUnit], None],
+        on_records: Callable[[list[Record]], None] | None = None,
+        after: LogUnit | None = None,
+    ) -> None:
+        """Pass on each unit, and the keys of a snapshot, if they are wanted.
+
+        ``after`` is where to begin: its ``end``, with the ``db`` that is selected there.
+        """
+        for file, path in enumerate(self._paths):
+            if after is not None and file < after.file:
+                continue
+            start = after if after is not None and file == after.file else LogUnit(file, 0, 0)
+            try:
+                with closing(self._read_chunks(file, start.end)) as chunks:
+                    await self._read_file(start, chunks, on_unit, on_records)
+            except (OSError, AofFormatError, RdbError) as error:
+                raise CannotRollBack(f"{path} cannot be read: {error}") from None
+
+    def _read_chunks(self, file: int, offset: int) -> Generator[bytes]:
+        files = self._files
+        descriptor = files.open(self._paths[file])
+        try:
+            at = 0
+            while data := files.read(descriptor, min(CHUNK_BYTES, self._sizes[file] - at)):
+                at += len(data)
+                if at > offset:
+                    yield data[max(offset - at + len(data), 0) :]
+        finally:
+            files.close(descriptor)
+
+    async def _read_file(
+        self,
+        start: LogUnit,
+        chunks: Iterator[bytes],
+        on_unit: Callable[[LogUnit], None],
+        on_records: Callable[[list[Record]], None] | None,
+    ) -> None:
+        data, offset = next(chunks, b""), start.end
+        if not offset and data.startswith(MAGIC):
+            keyspace = self._engine.keyspace
+            reader = RdbReader(keyspace.types.codecs, keyspace.limits)
+            while data and not reader.finished:
+                records = reader.feed(data)
+                if on_records is not None:
+                    on_records(records)
+                elif records and self._paths[start.file].endswith(".rdb"):
+                    break  # the header has been read, and no commands follow
+                await trio.lowlevel.checkpoint()
+                data = b"" if reader.finished else next(chunks, b"")
+            read_entry(start, reader.aux.get(LOG_NAME, b""))
+            on_unit(start)
+            if data:
+                return
+            check_end(reader)
+            data, offset = reader.rest or next(chunks, b""), reader.offset
+        parser = UnitParser(self._engine, start, offset, self._sizes[start.file], self.sources)
+        while True:
+            for unit in parser.feed(data):
+                on_unit(unit)
+            if not data:
+                return
+            await trio.lowlevel.checkpoint()
+            data = next(chunks, b"")

@@ -1,0 +1,106 @@
+"""Connections to the masters of all shards, for the steps of a recovery."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+
+import trio
+
+from sentrio.cluster.mode.migration.dialer import MigrationDialer, Rejected
+from sentrio.cluster.mode.recovery.messages import STATUS
+from sentrio.node.client.codec import Reply, ReplyReader, encode_requests
+from sentrio.node.client.connection import read_reply
+from sentrio.node.client.errors import ErrorReply, InvalidReply
+
+if TYPE_CHECKING:
+    from sentrio.cluster.machine.state import ClusterNode, ClusterState
+
+REPLY_TIMEOUT_SECONDS: Final = 10.0
+
+Result = TypeVar("Result")
+
+
+class Unavailable(Exception):
+    """A master cannot take part now. The text says which one, and why."""
+
+    def __init__(self, node: ClusterNode, reason: str) -> None:
+        super().__init__(f"{node.ip}:{node.port}: {reason}")
+        self.is_loading = "LOADING" in reason
+
+
+class Status(NamedTuple):
+    """The reply to STATUS."""
+
+    gaps: int
+    offset: int
+    durable_offset: int
+
+
+def list_masters(state: ClusterState) -> list[ClusterNode]:
+    """Return the nodes that have slots, in the order in which routers lock them."""
+    nodes = [node for node in state.nodes.values() if node.slot_count]
+    return sorted(nodes, key=lambda node: node.name)
+
+
+class Peer:
+    """A master. Its connection opens with the first request. Methods raise Unavailable."""
+
+    def __init__(self, node: ClusterNode, dialer: MigrationDialer) -> None:
+        self.node = node
+        self._dialer = dialer
+        self._stream: trio.abc.Stream | None = None
+        self._reader = ReplyReader()
+        self._turn = trio.StrictFIFOLock()
+
+    async def fetch_status(self) -> Status | None:
+        """Return the master's status, or None if it is a server without transactions."""
+        try:
+            return Status(*await self.call(STATUS))
+        except Unavailable as error:
+            if "unknown subcommand" in str(error):
+                return None
+            raise
+
+    async def call(self, *words: bytes) -> Reply:
+        """Send a step, and return its reply."""
+        request = encode_requests([("CLUSTER", "TRANSACTION_RECOVERY", *words)])
+        try:
+            with trio.fail_after(REPLY_TIMEOUT_SECONDS):
+                async with self._turn:
+                    if self._stream is None:
+                        ping = encode_requests([("CLUSTER", "MYID")])
+                        self._stream = await self._dialer.ask(self.node, ping, "other shard")
+                    await self._stream.send_all(request)
+                    reply = await read_reply(self._stream, self._reader)
+        except (Rejected, InvalidReply, OSError) as error:
+            raise Unavailable(self.node, str(error)) from None
+        except (trio.TooSlowError, trio.BrokenResourceError, trio.ClosedResourceError):
+            raise Unavailable(self.node, "it does not answer") from None
+        if isinstance(reply, ErrorReply):
+            raise Unavailable(self.node, reply.text)
+        return reply
+
+    async def aclose(self) -> None:
+        """Close the connection, which ends a part that is not prepared."""
+        if self._stream is not None:
+            await trio.aclose_forcefully(self._stream)
+
+
+async def gather(peers: Sequence[Peer], ask: Callable[[Peer], Awaitable[Result]]) -> list[Result]:
+    """Ask all masters at once, and return the results in order. Raises Unavailable."""
+    results: dict[Peer, Result] = {}
+    errors: list[Unavailable] = []
+
+    async def run(peer: Peer) -> None:
+        try:
+            results[peer] = await ask(peer)
+        except Unavailable as error:
+            errors.append(error)
+
+    async with trio.open_nursery() as nursery:
+        for peer in peers:
+            nursery.start_soon(run, peer)
+    if errors:
+        raise max(errors, key=lambda error: error.is_loading)
+    return [results[peer] for peer in peers]

@@ -1,0 +1,186 @@
+"""One shard's share of a rollback: what is void, and what its keys were without that."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from sentrio.cluster.machine.transactions.rollback import CannotRollBack, Commit, LogUnit, Trace
+from sentrio.cluster.mode.recovery.log_files import LogFiles
+from sentrio.cluster.mode.transactions.in_place import EFFECT, add_change
+from sentrio.cluster.mode.transactions.log_units import GLOBAL_COMMANDS
+from sentrio.node.engine.command import Command
+from sentrio.node.persistence.aof_replay import AofReplay, ReplayError
+from sentrio.node.persistence.dataset import RecordInserter
+from sentrio.node.persistence.dump import dump
+from sentrio.node.protocol.resp import encode_request
+from sentrio.node.protocol.slots import key_slot
+from sentrio.node.system.files import FileWriter, explain
+
+if TYPE_CHECKING:
+    from sentrio.cluster.machine.transactions.dependencies import Gap
+    from sentrio.cluster.machine.transactions.participant import TransactionPart
+    from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.cluster.mode.transactions.scratch import ScratchEngine
+    from sentrio.node.persistence.aof import AppendOnlyFile
+    from sentrio.node.server.server import Server
+
+BOOKMARK_BYTES: Final = 256 * 1024  # of the log between two places at which a pass can begin
+MAX_RESTORED_BYTES: Final = 256 * 1024 * 1024  # they are logged, and applied, in one piece
+KEYS_PER_TURN: Final = 200
+
+
+class ShardRollback:
+    """The work of one attempt, whose ``part`` has locked the whole shard.
+
+    Call :meth:`trace` until no shard finds anything new, and then :meth:`restore`. Both raise
+    CannotRollBack.
+    """
+
+    def __init__(
+        self, server: Server, cluster: ClusterMode, aof: AppendOnlyFile, part: TransactionPart
+    ) -> None:
+        self.part = part
+        self._server = server
+        self._cluster = cluster
+        self._aof = aof
+        self._log: LogFiles | None = None
+        self._trace: Trace | None = None
+        # Places in the log, each with the latest time of a transaction before it.
+        self._bookmarks: list[tuple[int, LogUnit]] = []
+
+    async def trace(self, gaps: list[Gap], void: dict[bytes, Commit], window_ms: int) -> Trace:
+        """Find the writes that are void because of these gaps and transactions."""
+        dependencies = self._cluster.transactions.participant.dependencies
+        trace = self._trace = Trace(dependencies.shard, gaps, void, window_ms)
+        if self._log is not None:
+            began = min([commit.time for commit in void.values()], default=0)
+            earlier = [unit for time, unit in self._bookmarks if time < began]
+            await self._log.read(trace.add, after=earlier[-1] if earlier else None)
+        elif trace.may_find(dependencies.seen):
+            self._log = LogFiles(self._server, self._aof)
+            await self._read_all(self._log, trace)
+        trace.finish()
+        state = self._cluster.state
+        for slot in {key_slot(key) for key in trace.touched}:
+            if state.owners[slot] is not state.myself or slot in state.migrating:
+                raise CannotRollBack(f"slot {slot} has moved since")
+        return trace
+
+    async def _read_all(self, log: LogFiles, trace: Trace) -> None:
+        """Trace the whole log, and note where later passes can begin."""
+        previous = LogUnit(-1, 0, 0)
+        latest = 0
+
+        def add(unit: LogUnit) -> None:
+            nonlocal previous, latest
+            is_far = unit.end // BOOKMARK_BYTES != previous.end // BOOKMARK_BYTES
+            if is_far and unit.file == previous.file and previous.end:
+                bookmark = LogUnit(unit.file, unit.db, unit.time)
+                bookmark.end = previous.end
+                self._bookmarks.append((latest, bookmark))
+            previous = unit
+            if unit.commit is not None:
+                latest = max(latest, unit.commit.time)
+            trace.add(unit)
+
+        await log.read(add)
+
+    async def restore(self, scratch: ScratchEngine) -> None:
+        """Give the part the changes that take the void writes back."""
+        trace, log = self._trace, self._log
+        if trace is None or log is None or not trace.tainted:
+            return
+        try:
+            await _replay(log, trace, scratch, _add_sources(trace.tainted, log.sources))
+            for count, key in enumerate(sorted(trace.tainted), 1):
+                self._restore_key(scratch, key)
+                if not count % KEYS_PER_TURN:
+                    await trio.lowlevel.checkpoint()
+        except ReplayError as error:
+            raise CannotRollBack(f"the append-only file cannot be replayed: {error}") from None
+        finally:
+            scratch.keyspace.flush(scratch.keyspace.databases)
+
+    def _restore_key(self, scratch: ScratchEngine, key: bytes) -> None:
+        keyspace = self._server.engine.keyspace
+        for db, old in zip(keyspace.databases, scratch.keyspace.databases, strict=True):
+            value, deadline = old.stored(key), old.deadline(key)
+            if value is not None and (deadline is None or deadline > keyspace.now):
+                payload = dump(keyspace.types.codecs, value, False)
+                words = [b"RESTORE", key, b"%d" % (deadline or 0), payload, b"REPLACE", b"ABSTTL"]
+                add_change(self.part, EFFECT, db.index, 2, words)
+            elif db.stored(key) is not None:
+                add_change(self.part, EFFECT, db.index, 2, [b"DEL", key])
+        if self.part.size > MAX_RESTORED_BYTES:
+            raise CannotRollBack(f"their keys have more than {MAX_RESTORED_BYTES >> 20} MB")
+
+    def set_aside(self, name: str) -> int:
+        """Write the void units to a file in `dir`, as commands. Return how many there are."""
+        units = [] if self._trace is None else self._trace.units
+        if not units:
+            return 0
+        server = self._server
+        path = self._aof.directory.path_in_parent(name)
+        try:
+            writer = FileWriter(server.files, path, mode=0o600)
+            try:
+                for unit in units:
+                    writer.write(b"".join(map(encode_request, _list_requests(unit))))
+                writer.finish()
+            except OSError:
+                writer.abandon()
+                raise
+            server.files.sync_folder(self._aof.directory.parent)
+        except OSError as error:
+            raise CannotRollBack(f"{path} cannot be written: {explain(error)}") from None
+        return len(units)
+
+
+def _list_requests(unit: LogUnit) -> list[list[bytes]]:
+    commands = [argv for argv in unit.commands if argv[0].upper() != b"ECHO"]
+    return [[b"SELECT", b"%d" % unit.db], [b"MULTI"], *commands, [b"EXEC"]]
+
+
+def _add_sources(keys: Iterable[bytes], sources: dict[bytes, set[bytes]]) -> set[bytes]:
+    """Return the keys, and all from which they were computed, directly or not."""
+    found = set(keys)
+    pending = list(found)
+    while pending:
+        new = sources.get(pending.pop(), set()) - found
+        found |= new
+        pending += new
+    return found
+
+
+async def _replay(log: LogFiles, trace: Trace, scratch: ScratchEngine, keys: set[bytes]) -> None:
+    """Load some keys from the log into the scratch engine, without the void units."""
+    engine = scratch.begin_replay()
+    replay = AofReplay(engine)
+    inserter = RecordInserter(scratch.keyspace, 0, "", keep_expired=True)
+    void = {(unit.file, unit.end) for unit in trace.units}
+
+    def is_needed(argv: list[bytes]) -> bool:
+        command = engine.table.find_logged(argv)
+        return type(command) is Command and (
+            command.name in GLOBAL_COMMANDS
+            or any(argv[at] in keys for at in command.key_positions(argv))
+        )
+
+    def run(unit: LogUnit) -> None:
+        if (unit.is_global or not keys.isdisjoint(unit.written)) and (
+            (unit.file, unit.end) not in void
+        ):
+            replay.select(unit.db)
+            for argv in unit.commands:
+                if argv[0].upper() == b"SELECT":
+                    replay.select(int(argv[1]))
+                elif is_needed(argv):
+                    replay.run([argv], [unit.end])
+
+    try:
+        await log.read(run, lambda records: inserter.insert([r for r in records if r.key in keys]))
+    finally:
+        replay.close()

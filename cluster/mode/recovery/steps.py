@@ -1,0 +1,173 @@
+"""A master's replies to the steps of a recovery (:mod:`.messages`)."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from sentrio.cluster.machine.transactions import messages as transactions
+from sentrio.cluster.machine.transactions.dependencies import CLOSE_RECORD
+from sentrio.cluster.machine.transactions.locks import RECOVERY_PREFIX, WHOLE_SHARD
+from sentrio.cluster.machine.transactions.messages import TransactionRequest, add_step, make_request
+from sentrio.cluster.machine.transactions.participant import RECORD_CHANGE
+from sentrio.cluster.machine.transactions.rollback import CannotRollBack
+from sentrio.cluster.mode.recovery import messages
+from sentrio.cluster.mode.recovery.shard_rollback import ShardRollback
+from sentrio.cluster.mode.tasks import TaskComponent
+from sentrio.cluster.mode.transactions.scratch import ScratchEngine
+from sentrio.node.composition import DATA_GROUPS
+from sentrio.node.persistence.aof import ON
+from sentrio.node.persistence.aof_writer import NEVER
+from sentrio.node.protocol.resp import OK, Reply, ReplyError
+
+if TYPE_CHECKING:
+    from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.node.engine.session import Session
+    from sentrio.node.persistence.aof import AppendOnlyFile
+    from sentrio.node.server.server import Server
+
+NOT_NOW: Final = b"TRYAGAIN The shard cannot be locked now, or the recovery has lost its lock"
+FILE_NAME: Final = re.compile(rb"(rolled-back|incomplete)-\w+\.aof")
+
+
+class RecoverySteps(TaskComponent):
+    """Executes the steps of the attempt that has locked this shard."""
+
+    def __init__(self, server: Server, cluster: ClusterMode, aof: AppendOnlyFile) -> None:
+        super().__init__(server.engine)
+        self._server = server
+        self._cluster = cluster
+        self._aof = aof
+        self._participant = cluster.transactions.participant
+        self._rollback: ShardRollback | None = None
+        self._link: Session | None = None  # of the attempt's coordinator
+        self._work: trio.CancelScope | None = None  # set while a step is in progress
+        self._result: list[bytes] = []
+        self._scratch: ScratchEngine | None = None
+
+    def execute(self, link: Session, step: bytes, words: list[bytes]) -> Reply:
+        """Return the reply to a step. Raises ReplyError, ValueError or IndexError."""
+        if step == messages.STATUS:
+            return self._report_status()
+        if not words[0].startswith(RECOVERY_PREFIX):
+            raise ValueError("the ID is invalid")
+        if step == messages.LOCK:
+            return self._lock(link, words[0], int(words[1]), words[2])
+        rollback = self._renew(words[0])
+        if step == messages.POLL:
+            return None if self._work is not None else self._result
+        if self._work is not None:
+            raise ValueError("the last step is still in progress")
+        if step == messages.TRACE:
+            gaps, void = messages.decode_gaps(words[2]), messages.decode_commits(words[3])
+            window_ms = int(words[1])
+
+            async def trace() -> bytes:
+                return messages.encode_commits((await rollback.trace(gaps, void, window_ms)).found)
+
+            return self._begin(trace)
+        if step == messages.RESTORE:
+            return self._begin(lambda: self._restore(rollback))
+        if step == messages.SET_ASIDE and FILE_NAME.fullmatch(words[1]):
+            try:
+                return rollback.set_aside(words[1].decode())
+            except CannotRollBack as error:
+                return str(error).encode()
+        if step == messages.PREPARE:
+            self.end(words[0], transactions.PREPARE, [int(words[1])], [], words[2], words[3])
+            return self._participant.dependencies.latest
+        raise ValueError(f"the step {step!r} is unknown")
+
+    def _report_status(self) -> Reply:
+        offset = self._cluster.sync.written()
+        # A shard that promises no durability is not waited for.
+        is_durable = self._aof.state == ON and self._aof.writer.policy != NEVER
+        durable = self._aof.durable_offset if is_durable else offset
+        return [len(self._participant.dependencies.gaps), offset, durable]
+
+    def _send(self, link: Session, argv: list[bytes]) -> bytes:
+        """Pass a request to the participant, and return its status."""
+        reply = self._cluster.transactions.receive(link, TransactionRequest(argv), b"")
+        return transactions.split_response(reply)[0]
+
+    def _lock(self, link: Session, txid: bytes, slot: int, slot_count: bytes) -> Reply:
+        locks = {slot: False, WHOLE_SHARD: True}
+        argv = make_request(txid, transactions.WAIT, locks, transactions.KEEP, [], False)
+        add_step(argv, transactions.SLOT_COUNT, [slot_count])
+        status = self._send(link, argv)
+        if status == transactions.QUEUED:
+            return None
+        if status != transactions.DONE:
+            raise ReplyError(NOT_NOW)
+        self._abandon()
+        self._link = link
+        part = self._participant.parts[txid]
+        self._rollback = ShardRollback(self._server, self._cluster, self._aof, part)
+        return messages.encode_gaps(self._participant.dependencies.gaps)
+
+    def _renew(self, txid: bytes) -> ShardRollback:
+        """Keep an attempt's part from timing out, and return its work. Raises ReplyError."""
+        rollback, link = self._rollback, self._link
+        if rollback is None or link is None or rollback.part is not self._participant.parts.get(txid):
+            raise ReplyError(NOT_NOW)
+        self._send(link, make_request(txid, transactions.MORE, {}, transactions.KEEP, [], False))
+        return rollback
+
+    def _begin(self, work: Callable[[], Awaitable[bytes]]) -> Reply:
+        scope = self._work = trio.CancelScope()
+
+        async def run() -> None:
+            with scope:
+                try:
+                    self._result = [b"", await work()]
+                except CannotRollBack as error:
+                    self._result = [str(error).encode(), b""]
+            if self._work is scope:
+                self._work = None
+
+        self.spawn(run)
+        return OK
+
+    async def _restore(self, rollback: ShardRollback) -> bytes:
+        scratch, self._scratch = self._scratch or ScratchEngine(self.engine, DATA_GROUPS), None
+        try:
+            await rollback.restore(scratch)
+        finally:
+            self._scratch = scratch
+        return b""
+
+    def end(
+        self,
+        txid: bytes,
+        ending: bytes,
+        slots: list[int],
+        lsns: list[bytes],
+        rolls_back: bytes,
+        report: bytes,
+    ) -> None:
+        """Prepare or commit an attempt's part, which closes all gaps. Raises ReplyError."""
+        part = self._renew(txid).part
+        if rolls_back != b"1":
+            part.changes.clear()
+        gaps = self._participant.dependencies.gaps
+        if gaps or part.changes:
+            high = max([gap.high for gap in gaps], default=0)
+            part.changes.append([RECORD_CHANGE, b"0", b"2", CLOSE_RECORD, b"%d" % high, report])
+        argv = make_request(txid, transactions.MORE, {}, ending, slots, True)
+        add_step(argv, transactions.LSNS, [b" ".join(lsns)])
+        assert self._link is not None
+        if self._send(self._link, argv) != transactions.DONE:
+            raise ReplyError(NOT_NOW)
+
+    def _abandon(self) -> None:
+        if self._work is not None:
+            self._work.cancel()
+        self._rollback = self._link = self._work = None
+
+    def tick(self, now_ns: int) -> None:
+        rollback = self._rollback
+        if rollback is not None and rollback.part.txid not in self._participant.parts:
+            self._abandon()
