@@ -136,6 +136,7 @@ CORE = [
     "sentrio/node/modules/search/searching/reply.py",
     "sentrio/node/modules/search/source.py",
     "sentrio/node/modules/search/words.py",
+    "sentrio/node/persistence/aof_checksums.py",
     "sentrio/node/persistence/aof_parser.py",
     "sentrio/node/persistence/aof_replay.py",
     "sentrio/node/persistence/aof_writer.py",

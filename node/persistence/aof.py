@@ -40,7 +40,7 @@ from sentrio.node.persistence.aof_directory import AofDirectory
 from sentrio.node.persistence.aof_loader import AofLoader
 from sentrio.node.persistence.aof_manifest import Manifest, temporary_incremental_name
 from sentrio.node.persistence.aof_position import ReplicationPosition
-from sentrio.node.persistence.aof_rewriter import encode_timestamp, write_base
+from sentrio.node.persistence.aof_rewriter import write_base
 from sentrio.node.persistence.aof_writer import ALWAYS, POLICIES, SECOND_NS, AofWriter
 from sentrio.node.persistence.child import KIND_REWRITE, ChildExit, ForkChild
 from sentrio.node.persistence.loading import Loading
@@ -64,6 +64,9 @@ WAIT_REWRITE: Final = 2  # enabled, but its first base has not been written yet
 # Consecutive failures after which automatic rewrites are delayed.
 REWRITE_LIMIT_FAILURES: Final = 3
 MAX_REWRITE_DELAY_MINUTES: Final = 60
+
+TIMESTAMP_DIRECTIVES: Final = ("aof-timestamp-enabled", "sync-replication")
+"""Each of these has the log's batches dated."""
 
 IN_PROGRESS: Final = b"ERR Background append only file rewriting already in progress"
 LOAD_FAILED: Final = b"ERR Error trying to load the AOF files, check server logs."
@@ -138,15 +141,13 @@ class AppendOnlyFile(Component):
         )
         self._delay_minutes = 0  # the current delay after repeated failures; doubles each time
         self._next_try_ns = 0  # monotonic end of that delay; 0: no delay is running
-        self._last_timestamp = 0  # the last timestamp in the log, Unix seconds
         # The command log's callback for each change. Attached only while the AOF is being written.
         self._reader: Reader = self.writer.buffer.append
         self._flush_sleep_seconds = 0.0  # seconds to sleep before each write, for tests
         self._wants_group_commit = False
         self._guarding = False  # whether `guard` is installed in the engine
-        self._config.on_change(
-            ("appendfsync", "no-appendfsync-on-rewrite", "aof-timestamp-enabled"), self.configure
-        )
+        self._config.on_change(("appendfsync", "no-appendfsync-on-rewrite"), self.configure)
+        self._config.on_change(TIMESTAMP_DIRECTIVES, self.configure)
         self._config.on_change("appendonly", self._apply_appendonly)
         loading.sources.insert(0, self.load)
         self.configure()
@@ -156,12 +157,9 @@ class AppendOnlyFile(Component):
         config = self._config
         self.writer.policy = POLICIES[config.text("appendfsync")]
         self.writer.skip_sync_during_child = config.boolean("no-appendfsync-on-rewrite")
-        reader = self.writer.buffer.append
+        self.writer.writes_timestamps = any(map(config.boolean, TIMESTAMP_DIRECTIVES))
         if self.state != OFF:
             self._update_group_commit()
-        self._set_reader(
-            self._append_with_timestamp if config.boolean("aof-timestamp-enabled") else reader
-        )
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
@@ -175,21 +173,6 @@ class AppendOnlyFile(Component):
         return self.writer.durable_offset if self.state == ON else -1
 
     # The command log.
-
-    def _set_reader(self, reader: Reader) -> None:
-        """Set the command log callback, and swap it in if the previous one is attached."""
-        log = self.engine.command_log
-        if self._reader in log.readers and reader != self._reader:
-            log.detach(self._reader)
-            log.attach(reader)
-        self._reader = reader
-
-    def _append_with_timestamp(self, wire: bytes) -> None:
-        now = self.engine.keyspace.now // 1000
-        if now > self._last_timestamp:
-            self._last_timestamp = now
-            self.writer.buffer.append(encode_timestamp(now))
-        self.writer.buffer.append(wire)
 
     def _attach(self) -> None:
         if self._reader not in self.engine.command_log.readers:

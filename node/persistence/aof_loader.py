@@ -16,8 +16,9 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from sentrio.node.persistence.aof_checksums import AofFormatError
 from sentrio.node.persistence.aof_manifest import Manifest, manifest_name
-from sentrio.node.persistence.aof_parser import AofFormatError, AofParser
+from sentrio.node.persistence.aof_parser import AofParser
 from sentrio.node.persistence.aof_replay import AofReplay, ReplayError
 from sentrio.node.persistence.dataset import DatasetError
 from sentrio.node.persistence.loading import READ_CHUNK_BYTES, Loading, check_end
@@ -117,7 +118,7 @@ class AofLoader:
             offset = 0
             if data.startswith(MAGIC):
                 data, offset = await self._load_snapshot(name, descriptor, data)
-            parser = AofParser(total, offset)
+            parser = AofParser(total, offset, verify=True)
             await self._load_commands(descriptor, parser, data, replay)
         except AofFormatError as error:
             log.warning(
@@ -142,7 +143,7 @@ class AofLoader:
             files.close(descriptor)
         start = parser.position or self.position
         if start is not None:
-            self.position = (start[0], start[1] + replay.valid_up_to, start[2])
+            self.position = (start[0], start[1] + replay.valid_up_to - parser.comment_bytes, start[2])
         if replay.valid_up_to < total:
             self._truncate_tail(name, replay, total, truncate=truncate, last=last)
 
@@ -208,6 +209,7 @@ class AofLoader:
             await loading.report_progress(done)
             data = read(descriptor, READ_CHUNK_BYTES)
         replay.run(parser.finish(), parser.ends)
+        parser.finish()  # raises the error that follows those requests, if any
         if not replay.in_transaction:
             replay.valid_up_to = parser.offset
 

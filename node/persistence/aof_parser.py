@@ -1,8 +1,8 @@
 """Parses the commands of an append-only file, and tracks the offset at which each ends.
 
 A file contains requests as clients send them (arrays of bulk strings). Between them there may be
-comment lines, which begin with `#` (timestamps and replication offsets). The parser is as strict as
-redis-check-aof. The format is that of ``loadSingleAppendOnlyFile`` (aof.c) in Redis. This
+comment lines, which begin with `#` (checksums, timestamps and replication offsets). The parser is as
+strict as redis-check-aof. The format is that of ``loadSingleAppendOnlyFile`` (aof.c) in Redis. This
 module does no I/O.
 """
 
@@ -10,7 +10,15 @@ from __future__ import annotations
 
 import re
 from typing import Final
+from zlib import crc32
 
+from sentrio.node.persistence.aof_checksums import (
+    BAD_CHECKSUM,
+    BATCH_TAG,
+    HEADER,
+    AofFormatError,
+    check_comment,
+)
 from sentrio.node.persistence.aof_position import parse_position
 from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES, take_requests_with_ends
 
@@ -21,110 +29,179 @@ MAX_HEADER_BYTES: Final = 128
 
 _HEADERS: Final = {b"%d\r" % number: number for number in range(_CACHED_NUMBERS)}
 _NUMBER: Final = re.compile(rb"[0-9]{1,18}\r?\Z")
-
-
-class AofFormatError(Exception):
-    """Bytes that are not a command; ``offset`` is the position of the first invalid byte."""
-
-    def __init__(self, reason: str, offset: int) -> None:
-        super().__init__(reason)
-        self.reason = reason
-        self.offset = offset
+_TIMESTAMP: Final = re.compile(rb"#TS:([0-9]{1,18})\r?")
 
 
 class AofParser:
-    """Parses one file, which is fed in chunks of any size."""
+    """Parses one file, which is fed in chunks of any size.
+
+    Parsing starts at ``offset``, which may be the end of any request. With ``verify``, the requests
+    of a batch (:mod:`.aof_checksums`) are returned only once all of it has matched its checksum.
+    """
 
     __slots__ = (
         "total",
         "offset",
         "ends",
+        "timestamps",
         "is_truncated",
         "position",
+        "comment_bytes",
+        "batches",
+        "_verify",
         "_chunks",
         "_chunk_bytes",
         "_needed_bytes",
+        "_is_canonical",
     )
 
-    def __init__(self, total: int, offset: int = 0) -> None:
+    def __init__(self, total: int, offset: int = 0, verify: bool = False) -> None:
         self.total = total  # length of the file in bytes
         # Where parsing starts, then the end of the last complete request or comment.
         self.offset = offset
         # The end offset of each request that feed() or finish() returned last.
         self.ends: list[int] = []
-        self.is_truncated = False  # a string would end beyond the end of the file: stop feeding
+        # The #TS annotations that the same call has read: where each begins, and its Unix seconds.
+        self.timestamps: list[tuple[int, int]] = []
+        # A string or a batch would end beyond the end of the file: stop feeding.
+        self.is_truncated = False
         # From the last #REPL annotation, or None: the replication ID, the replication offset
-        # extrapolated back to the start of the file, and the number of failed commands.
+        # less the file's bytes before it that are no comments, and the number of failed commands.
         self.position: tuple[bytes, int, int] | None = None
-        self._chunks: list[bytes] = []  # chunks of an incomplete request
+        self.comment_bytes = 0  # of all comments so far, which the replication offset omits
+        self.batches = 0  # the number of headers so far
+        self._verify = verify
+        self._chunks: list[bytes] = []  # chunks of an incomplete request or batch
         self._chunk_bytes = 0  # their length in bytes
         self._needed_bytes = 0  # bytes that must be held before parsing them again is worthwhile
+        self._is_canonical = True  # the chunk's requests so far were encoded as servers write them
 
     def feed(self, data: bytes) -> list[list[bytes]]:
         """Return the requests that are complete. Some may be held back until :meth:`finish`.
 
-        Raises AofFormatError; complete requests before the invalid byte are lost then.
+        Raises AofFormatError. Without ``verify``, complete requests before the invalid byte are
+        lost then. With it, they are returned first, and the next call raises.
         """
         if self._chunk_bytes:
             self._chunks.append(data)
             self._chunk_bytes += len(data)
             if self._chunk_bytes < self._needed_bytes:
                 self.ends = []
+                self.timestamps = []
                 return []
             data = b"".join(self._chunks)
         return self._parse(data)
 
     def finish(self) -> list[list[bytes]]:
-        """Return the complete requests among the bytes held, at the end of the file."""
+        """Return the complete requests among the bytes held, at the end of the file.
+
+        Raises AofFormatError as :meth:`feed` does. So with ``verify``, call it twice.
+        """
         return self._parse(b"".join(self._chunks))
 
     def _parse(self, data: bytes) -> list[list[bytes]]:
         requests: list[list[bytes]] = []
-        ends: list[int] = []
+        self.ends = []
+        self.timestamps = []
+        self._needed_bytes = 0
+        self._is_canonical = True
         base = self.offset
         size = len(data)
         at = 0
-        self._needed_bytes = 0
-        is_canonical = True  # all requests so far were encoded as servers write them
-        while at < size:
-            if is_canonical:
-                at += take_requests_with_ends(
-                    data[at:], MAX_LOGGED_BULK_BYTES, requests, ends, base + at
-                )
-                if at == size:
+        is_damaged = False
+        try:
+            while at < size:
+                if data[at] == 35:  # #
+                    after = self._read_comment(data, at, base, requests)
+                else:
+                    after = self._read_requests(data, at, base, requests)
+                if after < 0:
                     break
-            first = data[at]
-            if first == 35:  # #
-                line_end = data.find(b"\n", at)
-                if line_end < 0:
-                    break
-                position = parse_position(data[at:line_end])
-                at = line_end + 1
-                if position is not None:
-                    self.position = (position[0], position[1] - base - at, position[2])
-                continue
-            if first != 42:  # *
-                raise AofFormatError("Expected a command, which begins with '*'", base + at)
-            argv: list[bytes] = []
-            after = self._read_request(data, at, base, argv)
-            if after < 0:
-                break
-            at = after
-            requests.append(argv)
-            ends.append(base + at)
-            is_canonical = False
+                at = after
+        except AofFormatError:
+            if not self._verify or not at:
+                raise
+            is_damaged = True
         self.offset = base + at
-        self.ends = ends
         if at < size:
             rest = data[at:]
             self._chunks = [rest]
             self._chunk_bytes = len(rest)
             # Do not parse a long request again from its start for each chunk of it.
-            self._needed_bytes = max(self._needed_bytes - at, 2 * len(rest))
+            self._needed_bytes = 0 if is_damaged else max(self._needed_bytes - at, 2 * len(rest))
         else:
             self._chunks = []
             self._chunk_bytes = 0
         return requests
+
+    def _read_requests(self, data: bytes, at: int, base: int, requests: list[list[bytes]]) -> int:
+        """Append the request at ``at``, and perhaps the next ones, to ``requests``.
+
+        Returns the position after them, or -1 if the first is incomplete.
+        """
+        if data[at] != 42:  # *
+            raise AofFormatError("Expected a command, which begins with '*'", base + at)
+        if self._is_canonical:
+            taken = take_requests_with_ends(
+                data[at:], MAX_LOGGED_BULK_BYTES, requests, self.ends, base + at
+            )
+            if taken:
+                return at + taken
+        argv: list[bytes] = []
+        after = self._read_request(data, at, base, argv)
+        if after >= 0:
+            requests.append(argv)
+            self.ends.append(base + after)
+            self._is_canonical = False
+        return after
+
+    def _read_comment(self, data: bytes, at: int, base: int, requests: list[list[bytes]]) -> int:
+        """Read the comment at ``at`` and, if it is a header to verify, the requests that follow.
+
+        Returns the position after that, or -1 if it is incomplete.
+        """
+        if self._verify:
+            header = HEADER.match(data, at)
+            if header is not None:
+                return self._read_batch(data, header, base, requests)
+        line_end = data.find(b"\n", at)
+        if line_end < 0:
+            return -1
+        line = data[at:line_end]
+        if self._verify:
+            check_comment(line, base + at)
+        self.comment_bytes += line_end + 1 - at
+        if line.startswith(BATCH_TAG):
+            self.batches += 1
+        elif (timestamp := _TIMESTAMP.fullmatch(line)) is not None:
+            self.timestamps.append((base + at, int(timestamp[1])))
+        elif (position := parse_position(line)) is not None:
+            command_bytes = base + line_end + 1 - self.comment_bytes
+            self.position = (position[0], position[1] - command_bytes, position[2])
+        return line_end + 1
+
+    def _read_batch(
+        self, data: bytes, header: re.Match[bytes], base: int, requests: list[list[bytes]]
+    ) -> int:
+        """Verify the batch after ``header``, and append its first requests to ``requests``.
+
+        Returns the position after those, or -1 if the batch is incomplete.
+        """
+        at: int = header.start()
+        start: int = header.end()
+        end = start + int(header[1])
+        if end > len(data):
+            self.is_truncated = base + end > self.total
+            self._needed_bytes = end
+            return -1
+        batch = data[start:end]
+        if crc32(batch) != int(header[2], 16):
+            raise AofFormatError(BAD_CHECKSUM, base + at)
+        self.comment_bytes += start - at
+        self.batches += 1
+        return start + take_requests_with_ends(
+            batch, MAX_LOGGED_BULK_BYTES, requests, self.ends, base + start
+        )
 
     def _read_request(self, data: bytes, at: int, base: int, argv: list[bytes]) -> int:
         """Append the arguments of the request at ``at`` to ``argv``.

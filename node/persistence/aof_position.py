@@ -3,8 +3,8 @@
 A restarted master needs that to know whether a replica has more data. The line
 ``#REPL:<replication ID>:<offset>`` gives the position at that point in the file. The commands
 after it are the same bytes as in the replication stream, so they advance the offset by their
-length. Another line is needed only where the two differ: after a ping or a published message, for
-example. Redis and Valkey skip lines that begin with ``#``.
+length, while comments do not. Another line is needed only where the two differ: after a ping or a
+published message, for example. Redis and Valkey skip lines that begin with ``#``.
 
 On a replica where commands of the master have failed, the line ends with ``:<their number>``.
 
@@ -64,7 +64,7 @@ class PositionAnnotator:
         return replid != b"" and (replid != self._id or self._position.failures != self._failures)
 
     def reset(self) -> None:
-        """Force an annotation with the next write, for a new file or after a failed write."""
+        """Force an annotation with the next write, for a new file."""
         self._id = b""
 
     def next_annotation(self, size: int, offset: int) -> bytes:

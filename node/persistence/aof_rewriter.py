@@ -9,6 +9,7 @@ from sentrio.node.config import Config
 from sentrio.node.keyspace.database import ROWS_PER_BATCH
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.keyspace.logged_state import encode_entry
+from sentrio.node.persistence.aof_checksums import encode_timestamp, seal_batch
 from sentrio.node.persistence.dataset import (
     AUTOSYNC_BYTES,
     PROGRESS_INTERVAL_KEYS,
@@ -24,25 +25,20 @@ from sentrio.node.system.files import Files, FileWriter
 from sentrio.node.system.log import Log
 
 
-def encode_timestamp(seconds: int) -> bytes:
-    """Return a comment line that dates the changes after it, in Unix seconds."""
-    return b"#TS:%d\r\n" % seconds
-
-
 def write_commands(
     write: Callable[[bytes], object],
     keyspace: Keyspace,
     on_progress: Callable[[int], None],
     timestamp: int | None,
 ) -> None:
-    """Write all libraries and databases as commands.
+    """Write all libraries and databases as commands, in batches with checksums.
 
     ``timestamp``, in Unix seconds, is written first unless it is None. ``on_progress`` is called
     with the number of keys written, every PROGRESS_INTERVAL_KEYS keys and at the end. Exceptions
     from ``write`` propagate.
     """
     keyspace.hide_uncommitted()
-    writer = KeyWriter(keyspace.types, write)
+    writer = KeyWriter(keyspace.types, lambda batch: write(seal_batch(batch)))
     written = reported = 0
     if timestamp is not None:
         writer.request(encode_timestamp(timestamp))

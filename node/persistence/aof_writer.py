@@ -1,8 +1,8 @@
 """Appends logged changes to the append-only file, and syncs them.
 
 Changes are buffered and written once per batch, before the batch's replies are sent
-(:meth:`AofWriter.flush` is a barrier of the hub). When the file is synced depends on the policy
-(``appendfsync``):
+(:meth:`AofWriter.flush` is a barrier of the hub). Each batch gets a checksum
+(:mod:`.aof_checksums`). When the file is synced depends on the policy (``appendfsync``):
 
 - always: before the replies. If a write or sync fails the process exits: the data in memory already
   include the change, and the client must not receive a success reply.
@@ -29,6 +29,7 @@ from typing import Final
 
 import trio
 
+from sentrio.node.persistence.aof_checksums import encode_timestamp, seal_batch
 from sentrio.node.persistence.aof_position import PositionAnnotator, ReplicationPosition
 from sentrio.node.system.clock import Clock
 from sentrio.node.system.files import Files
@@ -72,6 +73,7 @@ class AofWriter:
         "buffer",
         "policy",
         "skip_sync_during_child",
+        "writes_timestamps",
         "size",
         "offset",
         "synced",
@@ -102,6 +104,9 @@ class AofWriter:
         "_retired",
         "_worker_running",
         "_written",
+        "_sealed",
+        "_partial",
+        "_timestamp",
         "_durable_offset",
         "_generation",
         "_syncs_reliable",
@@ -127,6 +132,7 @@ class AofWriter:
         self.skip_sync_during_child = (
             False  # no-appendfsync-on-rewrite: do not sync while a child is writing
         )
+        self.writes_timestamps = False  # whether the first batch of each second is dated
         self.size = 0  # bytes of all files of the log
         self.offset = 0  # bytes of the open file
         # Bytes of the open file that are synced, or being synced; -1 after a failed sync. A sync is
@@ -166,6 +172,9 @@ class AofWriter:
             False  # whether the worker task runs; if not, files are closed at once
         )
         self._written = 0  # bytes taken out of the buffer since the server started
+        self._sealed = 0  # the number of items at the front of the buffer that have their headers
+        self._partial = 0  # bytes of a failed write that are in the file, and not in `_written`
+        self._timestamp = 0  # the last one in the open file, in Unix seconds
         self._durable_offset = 0  # replication offset at `durable`
         # Incremented when a sync fails or the log is closed, which invalidates earlier positions.
         self._generation = 0
@@ -202,7 +211,7 @@ class AofWriter:
     @property
     def logged(self) -> int:
         """Bytes logged since the server started, written or not."""
-        return self._written + self.buffered
+        return self._written + self._partial + self.buffered
 
     @property
     def durable_offset(self) -> int:
@@ -224,6 +233,7 @@ class AofWriter:
         self._retire()
         self.descriptor = descriptor
         self.annotations.reset()
+        self._timestamp = 0
         self.offset = self.synced = offset
         self._last_sync_ns = self._clock.monotonic_ns()
 
@@ -241,8 +251,9 @@ class AofWriter:
 
     def drop(self) -> None:
         """Discard buffered changes, which a new base will include or the log no longer needs."""
-        self._written += self.buffered
+        self._written = self.logged
         self.buffer.clear()
+        self._sealed = self._partial = 0
 
     # Durability.
 
@@ -318,7 +329,7 @@ class AofWriter:
 
     def annotate(self) -> None:
         """Make the next flush record the replication offset, even if no change is buffered."""
-        if self.is_open and not self.buffer and self._position.counted_id:
+        if self.is_open and len(self.buffer) == self._sealed and self._position.counted_id:
             self.buffer.append(b"")
 
     def flush(self, force: bool = False) -> None:
@@ -327,6 +338,8 @@ class AofWriter:
         ``force``: write even if a sync is in progress or a retry is not due yet.
         """
         buffer = self.buffer
+        if len(buffer) > self._sealed and self.descriptor >= 0:
+            self._seal()
         if not buffer:
             if self.synced != self.offset and self.descriptor >= 0:
                 self._sync(self._clock.monotonic_ns())
@@ -348,9 +361,6 @@ class AofWriter:
         if self.write_error and now < self._retry_ns and not force:
             return
         data = buffer[0] if len(buffer) == 1 else b"".join(buffer)
-        annotation = self.annotations.next_annotation(len(data), self._position.offset)
-        if annotation:
-            data += annotation
         size = len(data)
         self._postponed_ns = 0
         written = 0
@@ -365,18 +375,35 @@ class AofWriter:
         if ended - now > 1_000_000:
             self._report_write(ended - now)
         if reason is not None:
-            self.annotations.reset()
             self._fail_write(data, written, reason)
             return
         buffer.clear()
         self.offset += size
         self.size += size
-        self._written += size
+        self._written += self._partial + size
+        self._sealed = self._partial = 0
         if self.write_error:
             self._log.warning("AOF write error looks solved, Redis can write again.")
             self.write_error = ""
             self._on_change()
         self._sync(ended)
+
+    def _seal(self) -> None:
+        """Make one batch of the changes since the last call, with annotations and a header."""
+        buffer = self.buffer
+        sealed = self._sealed
+        batch = b"".join(buffer[sealed:] if sealed else buffer)
+        del buffer[sealed:]
+        batch += self.annotations.next_annotation(len(batch), self._position.offset)
+        if not batch:
+            return
+        if self.writes_timestamps:
+            seconds = int(self._clock.wall())
+            if seconds != self._timestamp:
+                self._timestamp = seconds
+                batch = encode_timestamp(seconds) + batch
+        buffer.append(seal_batch(batch))
+        self._sealed = sealed + 1
 
     def _report_write(self, taken: int) -> None:
         if self._syncing_fd >= 0:
@@ -425,8 +452,9 @@ class AofWriter:
         # If the partial write could not be cut off, only the rest is still to be written.
         self.offset += written
         self.size += written
-        self._written += written
+        self._partial += written
         self.buffer[:] = [data[written:]]
+        self._sealed = 1
 
     # Syncing.
 

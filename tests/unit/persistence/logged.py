@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import time
 from pathlib import Path
 
@@ -132,5 +133,10 @@ def names(folder: Path) -> list[str]:
     return sorted(path.name for path in (folder / "appendonlydir").iterdir())
 
 
-def content(folder: Path, name: str) -> bytes:
+def read_raw(folder: Path, name: str) -> bytes:
     return (folder / "appendonlydir" / name).read_bytes()
+
+
+def content(folder: Path, name: str) -> bytes:
+    """Return a file of the log without its checksums."""
+    return re.sub(rb"(?m)^(#CRC:|# checksum ).*\n", b"", read_raw(folder, name))

@@ -11,6 +11,7 @@ import pytest
 
 from sentrio.node.persistence.aof import OFF, ON, WAIT_REWRITE
 from sentrio.node.server.server import ShutdownRefused, ShutdownRequest
+from sentrio.node.persistence.aof_checksums import seal_batch
 from tests.unit.persistence.logged import (
     IO_ERROR,
     NO_SPACE,
@@ -21,6 +22,7 @@ from tests.unit.persistence.logged import (
     again,
     content,
     names,
+    read_raw,
     reload_digest,
     wire,
 )
@@ -63,8 +65,8 @@ def test_a_batch_is_one_write(fixture: LoggedNode, folder: Path) -> None:
     )
     before = fixture.writer.offset
     fixture.batch("MULTI", "INCR n", "INCR n", "EXEC")
-    tail = content(folder, "appendonly.aof.1.incr.aof")[before:]
-    assert tail == wire("MULTI") + 2 * wire("INCR", "n") + wire("EXEC")
+    tail = read_raw(folder, "appendonly.aof.1.incr.aof")[before:]
+    assert tail == seal_batch(wire("MULTI") + 2 * wire("INCR", "n") + wire("EXEC"))
     assert fixture.writer.offset == before + len(tail)
 
 
@@ -73,9 +75,9 @@ def test_what_nobody_asked_for_is_written_by_the_tick(fixture: LoggedNode, folde
     before = fixture.writer.offset
     fixture.advance(1)
     fixture.client("GET", "a")
-    assert len(content(folder, "appendonly.aof.1.incr.aof")) == before
+    assert len(read_raw(folder, "appendonly.aof.1.incr.aof")) == before
     fixture.aof.tick(fixture.node.engine.ended_ns)
-    assert content(folder, "appendonly.aof.1.incr.aof")[before:] == wire("DEL", "a")
+    assert read_raw(folder, "appendonly.aof.1.incr.aof")[before:] == seal_batch(wire("DEL", "a"))
 
 
 def test_times(folder: Path) -> None:
@@ -197,7 +199,7 @@ def test_a_short_write_is_taken_back(fixture: LoggedNode, folder: Path) -> None:
     fixture.files.fill(10)
     fixture.batch("SET b 2")
     assert content(folder, "appendonly.aof.1.incr.aof") == whole
-    assert f"(nwritten=10, expected={len(wire('SET', 'b', '2'))})" in fixture.log
+    assert f"(nwritten=10, expected={len(seal_batch(wire('SET', 'b', '2')))})" in fixture.log
     assert fixture.batch("SET c 3") == [NO_SPACE]
     fixture.files.heal()
     fixture.advance(1.1)
@@ -222,12 +224,12 @@ def test_a_short_write_that_cannot_be_taken_back_is_finished(
     fixture.files.fill(10)
     fixture.files.fail("truncate", errno.EIO)
     fixture.batch("SET b 2")
-    expected = wire("SELECT", "0") + wire("SET", "b", "2")
-    assert content(folder, "appendonly.aof.1.incr.aof") == expected[:10]
+    expected = seal_batch(wire("SELECT", "0") + wire("SET", "b", "2"))
+    assert read_raw(folder, "appendonly.aof.1.incr.aof") == expected[:10]
     assert "Could not remove short write from the append-only file." in fixture.log
     fixture.files.heal()
     fixture.advance(1.1)
-    assert content(folder, "appendonly.aof.1.incr.aof") == expected
+    assert read_raw(folder, "appendonly.aof.1.incr.aof") == expected
 
 
 @pytest.mark.parametrize(
@@ -421,8 +423,8 @@ def test_a_rewrite_with_changes_meanwhile(folder: Path, preamble: str) -> None:
     made.batch("INCR n")
     digest = made.digest()
     fields = made.node.info("persistence")
-    base = content(folder, f"appendonly.aof.2.base.{suffix}")
-    incr = content(folder, "appendonly.aof.2.incr.aof")
+    base = read_raw(folder, f"appendonly.aof.2.base.{suffix}")
+    incr = read_raw(folder, "appendonly.aof.2.incr.aof")
     assert fields["aof_current_size"] == str(len(base) + len(incr))
     assert fields["aof_last_bgrewrite_status"] == "ok"
     assert fields["aof_rewrites"] == "1"

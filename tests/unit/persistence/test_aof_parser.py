@@ -8,7 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sentrio.node.persistence.aof_parser import AofFormatError, AofParser
+from sentrio.node.persistence.aof_checksums import AofFormatError
+from sentrio.node.persistence.aof_parser import AofParser
 from sentrio.node.protocol.resp import encode_request
 
 requests = st.lists(

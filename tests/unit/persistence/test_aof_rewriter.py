@@ -175,7 +175,7 @@ def test_what_redis_would_write() -> None:
         ):
             client(*words.split())
         octets, _ = commands(server.keyspace, 1_700_000_000)
-    assert octets.startswith(b"#TS:1700000000\r\n")
+    assert octets.split(b"\r\n")[1] == b"#TS:1700000000"
     found = parse(octets)
     assert found[0] == [b"SELECT", b"3"]
     assert sorted(found[1:]) == [
