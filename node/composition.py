@@ -90,6 +90,7 @@ class NodeComponents(NamedTuple):
     """The components of a data node that an extension, such as cluster mode, builds on."""
 
     access: AccessControl
+    aof: AppendOnlyFile
     child: ForkChild
     debugging: Debugging
     functions: Functions
@@ -218,6 +219,7 @@ def _make_components(
     replication.begin()
     return components, NodeComponents(
         access,
+        aof,
         child,
         debugging,
         functions,

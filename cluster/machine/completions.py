@@ -47,6 +47,13 @@ def encode_open(name: bytes) -> bytes:
     return b"OPEN %b\n" % name
 
 
+REQUESTS: Final = b"REQUESTS"
+"""Begins a line that tells apart the requests which share a transaction of the log.
+
+It changes no state. A rollback reads it, to take back no more requests than it must.
+"""
+
+
 def encode_add(name: bytes, floor: int, last: int, records: bytes) -> bytes:
     return b"ADD %b %d %d %d\n%b" % (name, floor, last, len(records), records)
 
@@ -159,7 +166,7 @@ class CompletionTable:
             elif words[0] == b"BEGIN" and len(words) == 4:
                 self.clear()
                 self.epoch, self.serial, self.horizon = words[1], int(words[2]), int(words[3])
-            else:
+            elif words[0] != REQUESTS:
                 self._apply_line(words)
 
     def _apply_line(self, words: list[bytes]) -> None:

@@ -14,6 +14,7 @@ from sentrio.cluster.machine.completions import (
     ELSEWHERE,
     FOUND,
     LATER,
+    REQUESTS,
     TAKEOVER,
     UNKNOWN,
     CompletionTable,
@@ -101,7 +102,10 @@ class CompletionLog(Component):
         records = stream.take_records()
         self._acknowledged.pop(stream, None)
         self.table.add(stream.name, stream.floor, last, records)
-        return encode_entry(COMPLETIONS, encode_add(stream.name, stream.floor, last, records))
+        entry = encode_add(stream.name, stream.floor, last, records)
+        if requests := self.engine.command_log.describe_held():
+            entry = b"%b %b\n%b" % (REQUESTS, requests, entry)
+        return encode_entry(COMPLETIONS, entry)
 
     def _log_waiting(self) -> None:
         """Log the waiting lines, unless a pause or a script demands that the log stays as it is."""

@@ -41,6 +41,7 @@ class CommandLog:
         "selected",
         "is_held",
         "held",
+        "_groups",
         "file_buffers",
         "backlogs",
     )
@@ -53,6 +54,8 @@ class CommandLog:
         # While `is_held` is set, commands wait in `held` for :meth:`release` (:mod:`.recording`).
         self.is_held = False
         self.held: list[tuple[int, list[bytes]]] = []
+        # The start and the end in `held` of each request that has logged several commands.
+        self._groups: list[int] = []
         # Readers that buffer the log register functions here that return their sizes in bytes.
         self.file_buffers: list[Callable[[], int]] = []
         self.backlogs: list[Callable[[], tuple[int, int]]] = []
@@ -104,14 +107,35 @@ class CommandLog:
         Only ``message_readers``, which are the replicas, get a request whose database is MESSAGE.
         """
         if self.is_held:
+            if atomic and len(commands) > 1:
+                self._groups.append(len(self.held))
+                self._groups.append(len(self.held) + len(commands))
             self.held.extend(commands)
         else:
             self._write(commands, atomic)
+
+    def describe_held(self) -> bytes:
+        """Return which of the held commands belong together, or b"" if all may do.
+
+        The text has the number of commands, and then the start and the end of each group. The
+        other commands are requests of their own. Messages are not counted.
+        """
+        held, groups = self.held, self._groups
+        if len(held) < 2 or (len(groups) == 2 and groups[1] - groups[0] == len(held)):
+            return b""
+        counts = [0]
+        for db, _ in held:
+            if db >= REPLICAS_ONLY:
+                return b""
+            counts.append(counts[-1] + (db != MESSAGE))
+        return b" ".join([b"%d" % counts[at] for at in [len(held), *groups]])
 
     def release(self) -> None:
         """Log the held commands as one transaction."""
         held = self.held
         self.held = []
+        if self._groups:
+            self._groups = []
         self._write(held, True)
 
     def _write(self, commands: list[tuple[int, list[bytes]]], atomic: bool) -> None:

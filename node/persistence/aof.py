@@ -68,6 +68,10 @@ MAX_REWRITE_DELAY_MINUTES: Final = 60
 TIMESTAMP_DIRECTIVES: Final = ("aof-timestamp-enabled", "sync-replication")
 """Each of these has the log's batches dated."""
 
+# The longest wait of a new base for `delay_base`. Nobody waits for an automatic rewrite.
+MAX_BASE_DELAY_SECONDS: Final = 5.0
+MAX_AUTOMATIC_BASE_DELAY_SECONDS: Final = 600.0
+
 IN_PROGRESS: Final = b"ERR Background append only file rewriting already in progress"
 LOAD_FAILED: Final = b"ERR Error trying to load the AOF files, check server logs."
 REWRITE_FAILED: Final = (
@@ -123,6 +127,11 @@ class AppendOnlyFile(Component):
         # Called with the replication ID and offset of the log that was loaded at start, if it
         # names them.
         self.on_position: list[Callable[[bytes, int, int], None]] = []
+        # Gets a limit in seconds, and a function that installs a new base. Returns True if the old
+        # files are still needed, and then calls that function within the limit.
+        self.delay_base: Callable[[float, Callable[[], None]], bool] | None = None
+        self._delayed: ChildExit | None = None  # the rewrite whose base is waiting for that
+        self._max_base_delay = MAX_BASE_DELAY_SECONDS
         # Exits the process at once, so that no pending reply is sent.
         self.end = end
         self.scheduled = False  # a rewrite starts as soon as no child is running
@@ -272,7 +281,7 @@ class AppendOnlyFile(Component):
     )
     def rewrite_in_background(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return a status that says whether the rewrite has started or is scheduled."""
-        if self._child.kind == KIND_REWRITE:
+        if self.is_rewriting:
             raise ReplyError(IN_PROGRESS)
         if self._child.running or ctx.in_exec or not self.engine.propagation.can_snapshot:
             self.scheduled = True
@@ -282,6 +291,11 @@ class AppendOnlyFile(Component):
         if not self.rewrite():
             raise ReplyError(REWRITE_FAILED)
         return Status(b"Background append only file rewriting started")
+
+    @property
+    def is_rewriting(self) -> bool:
+        """Whether a rewrite has begun, and has neither failed nor installed its base."""
+        return self._child.kind == KIND_REWRITE or self._delayed is not None
 
     def schedule(self) -> None:
         """Rewrite the log as soon as no other child is running."""
@@ -293,6 +307,8 @@ class AppendOnlyFile(Component):
 
         No child may be running.
         """
+        self._discard_delayed()
+        self._max_base_delay = MAX_BASE_DELAY_SECONDS
         if self.state == OFF:
             self.directory.set_parent(self._config.text("dir"))
         if not self.directory.create():
@@ -401,7 +417,26 @@ class AppendOnlyFile(Component):
         )
 
     def _on_child_exit(self, end: ChildExit) -> None:
-        """Install the new base if the child succeeded. Called when the child has exited."""
+        def install() -> None:
+            if self._delayed is end:
+                self._delayed = None
+                self._end_rewrite(end)
+
+        delay = self.delay_base if end.ok and self.state == ON else None
+        if delay is not None and not self._discards_result and delay(self._max_base_delay, install):
+            self._delayed = end
+        else:
+            self._end_rewrite(end)
+
+    def _discard_delayed(self) -> None:
+        end, self._delayed = self._delayed, None
+        if end is not None:
+            self._discards_result = True
+            self._end_rewrite(end)
+            self._discards_result = False
+
+    def _end_rewrite(self, end: ChildExit) -> None:
+        """Install the new base if the child succeeded."""
         log = self._log
         if end.ok and self._discards_result:
             log.notice("Background AOF rewrite ended before it was killed; its result is discarded")
@@ -541,6 +576,7 @@ class AppendOnlyFile(Component):
         self.writer.clear_errors()
 
     def _kill_child(self) -> None:
+        self._discard_delayed()
         if self._child.kind == KIND_REWRITE:
             self._log.notice(f"Killing running AOF rewrite child: {self._child.pid}")
             # The child may have just succeeded, but its base lacks the changes since the fork.
@@ -609,7 +645,7 @@ class AppendOnlyFile(Component):
             return
         growth = self._config.integer("auto-aof-rewrite-percentage")
         size = self.writer.size
-        if self.state != ON or not growth:
+        if self.state != ON or not growth or self._delayed is not None:
             return
         if size <= self._config.integer("auto-aof-rewrite-min-size"):
             return
@@ -617,6 +653,7 @@ class AppendOnlyFile(Component):
         if grown >= growth and not self._is_rate_limited(now_ns):
             self._log.notice(f"Starting automatic rewriting of AOF on {grown}% growth")
             self.rewrite()
+            self._max_base_delay = MAX_AUTOMATIC_BASE_DELAY_SECONDS
 
     def keep_alive(self, now_ns: int) -> None:
         if self.state != OFF:
@@ -665,6 +702,7 @@ class AppendOnlyFile(Component):
         """Write and sync everything at shutdown. Raises ShutdownTooEarly."""
         if self.state == OFF:
             return
+        self._discard_delayed()
         if self._child.kind == KIND_REWRITE:
             if self.state == WAIT_REWRITE:
                 if not request.force:
@@ -685,7 +723,7 @@ class AppendOnlyFile(Component):
         writer = self.writer
         return (
             *(self.state, self.scheduled, self.rewrites, self.last_ok, self.failures),
-            *(self._child.kind, writer.size, writer.error),
+            *(self._child.kind, self.is_rewriting, writer.size, writer.error),
         )
 
     def _collect(self) -> Fields:
@@ -693,7 +731,7 @@ class AppendOnlyFile(Component):
         writer = self.writer
         fields: Fields = [
             ("aof_enabled", int(self.state != OFF)),
-            ("aof_rewrite_in_progress", int(rewriting)),
+            ("aof_rewrite_in_progress", int(self.is_rewriting)),
             ("aof_rewrite_scheduled", int(self.scheduled)),
             ("aof_last_rewrite_time_sec", self.last_seconds),
             ("aof_current_rewrite_time_sec", int(self._child.seconds) if rewriting else -1),

@@ -91,6 +91,16 @@ class Shop:
         if len(lists[self.done]) > len(self.deliveries) + unknown:
             raise Broken(f"{self.done.decode()} has tokens that no consumer has received")
 
+    def check_atomicity(self, lists: Mapping[bytes, list[bytes]], counters: Mapping[bytes, int]) -> None:
+        """Raise Broken if a loss of writes has left half of a transfer."""
+        for order in self.history:
+            if order.accounts:
+                found = [order.token in lists[name_journal(each)] for each in order.accounts]
+                if any(found) and not all(found):
+                    raise Broken(f"a loss has left half of {order}")
+        if total := sum(counters.values()):
+            raise Broken(f"after a loss, the accounts are off by {total}")
+
 
 def _compare(what: str, counters: Mapping[bytes, int], model: Counter[bytes]) -> None:
     for account, counter in counters.items():

@@ -143,20 +143,29 @@ class SyncWorkload(Workload):
             await self._check_shop(shop, has_lost=self.counts["losses reported"] > losses)
 
     async def _check_shop(self, shop: Shop, *, has_lost: bool) -> None:
-        """Check a round's shop, and delete its keys. A reported loss may tear transactions."""
+        """Check a round's shop, and delete its keys. A loss tears nothing, unless that is reported."""
         deployment = self._deployment
         lists, counters = await deployment.insist(partial(self._read_shop, shop))
         if not has_lost:
             shop.check(lists, counters)
             self.counts.update(f"orders {order.outcome.value}" for order in shop.history)
+        elif not any("not rolled back" in report for report in self._list_rollbacks()):
+            shop.check_atomicity(lists, counters)
+            self.counts["consistent cuts"] += 1
         for key in (*lists, *counters):
             await deployment.order(deployment.routers[0], "DEL", key)
+
+    def _list_rollbacks(self) -> list[str]:
+        reports = self._deployment.reports
+        return [reports[master].get("sync_last_rollback", "") for master in self._deployment.masters]
 
     async def _read_shop(self, shop: Shop) -> tuple[dict[bytes, list[bytes]], dict[bytes, int]]:
         """Return the lists and the counters, as the masters have them at rest. Raises NotYet."""
         cluster = self._deployment
         assert isinstance(cluster, SyncCluster)
         await cluster.check_health()
+        if any("yet to be checked" in report for report in self._list_rollbacks()):
+            raise NotYet("a shard is recovering")
         readings: list[dict[bytes, Reply]] = []
         for _ in range(2):
             await cluster.check_no_transactions(cluster.nodes, "open", "prepared")

@@ -32,7 +32,7 @@ from typing import Final, Protocol
 
 from sentrio.cluster.machine.checking import CHECKS_INVARIANTS
 from sentrio.cluster.machine.transactions import invariants
-from sentrio.cluster.machine.transactions.dependencies import COMMIT_RECORD, SEEN_RECORD, Dependencies
+from sentrio.cluster.machine.transactions.dependencies import CLOSE_RECORD, COMMIT_RECORD, SEEN_RECORD, Dependencies
 from sentrio.cluster.machine.transactions.locks import RECOVERY_PREFIX, WHOLE_SHARD, Locks, SlotLocks
 from sentrio.cluster.machine.transactions.messages import (
     COMMIT,
@@ -232,6 +232,11 @@ class Participant:
         records = self.dependencies.take_over(shard, epoch, loss, prepared, time)
         if records:
             self._driver.append(b"".join([self._apply(record) for record in records]))
+
+    def close_gaps(self, report: bytes) -> None:
+        """Close this shard's gaps without a transaction, because no other shard is concerned."""
+        high = max([gap.high for gap in self.dependencies.gaps])
+        self._driver.append(self._apply([CLOSE_RECORD, b"%d" % high, report]))
 
     def _apply(self, record: list[bytes]) -> bytes:
         """Apply a record of the dependencies, and return it encoded for the log."""

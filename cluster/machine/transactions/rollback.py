@@ -36,9 +36,10 @@ class Commit:
 
 
 class LogUnit:
-    """One command of the log, or one MULTI with its commands.
+    """The commands of the log that take effect together: one request, or one MULTI.
 
-    file, end   its file's place in the manifest, and the offset after it
+    file, end   its file's place in the manifest, and the offset after its last command
+    start       the offset before it, if parsing can begin there; otherwise 0
     db          the database that is selected at its beginning
     time        when it was logged, in Unix milliseconds; 0 if unknown
     commit      the transaction across shards of which it is a part, if any
@@ -49,12 +50,13 @@ class LogUnit:
     """
 
     __slots__ = (
-        *("file", "end", "db", "time", "commands", "commit", "summary"),
+        *("file", "start", "end", "db", "time", "commands", "commit", "summary"),
         *("keys", "written", "is_global"),
     )
 
     def __init__(self, file: int, db: int, time: int) -> None:
         self.file = file
+        self.start = 0
         self.end = 0
         self.db = db
         self.time = time

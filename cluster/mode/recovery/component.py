@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -12,7 +12,7 @@ import trio
 from sentrio.cluster.machine.transactions.locks import RECOVERY_PREFIX
 from sentrio.cluster.machine.transactions.messages import COMMIT
 from sentrio.cluster.mode.migration.dialer import MigrationDialer
-from sentrio.cluster.mode.recovery.coordinator import RecoveryAttempt
+from sentrio.cluster.mode.recovery.coordinator import NOTHING_TO_DO, RecoveryAttempt
 from sentrio.cluster.mode.recovery.peers import Peer, Unavailable, gather, list_masters
 from sentrio.cluster.mode.recovery.steps import RecoverySteps
 from sentrio.cluster.mode.tasks import TaskComponent
@@ -47,7 +47,7 @@ class CutRecovery(TaskComponent):
         self._has_gaps = False  # as last logged
         self._durable_commits = 0  # how many of the log's commits all shards are known to keep
         cluster.sync.on_take_over.append(self._take_over)
-        node.aof.await_base = self._await_durability
+        node.aof.delay_base = self._delay_base
 
     def _take_over(self) -> None:
         in_sync = self._cluster.sync.in_sync
@@ -106,9 +106,11 @@ class CutRecovery(TaskComponent):
         """Close all gaps, unless that is up to another master. Raises Unavailable."""
         state = self._cluster.state
         own = next((peer for peer in peers if peer.node is state.myself), None)
-        if own is None:
-            own = Peer(state.myself, self._dialer)
-            raise Unavailable(own.node, "it has no slots")
+        if own is None or len(peers) == 1:
+            # A shard syncs its log before it gives slots away, so it has lost nothing of those.
+            if self._cluster.machine.shard.is_decided and self._may_write():
+                self._participant.close_gaps(NOTHING_TO_DO.encode())
+            return
         for peer in peers[: peers.index(own)]:
             status = await peer.fetch_status()
             if status is not None and status.gaps:
@@ -123,12 +125,15 @@ class CutRecovery(TaskComponent):
         window_ms = self._server.config.integer("cluster-rollback-window")
         await RecoveryAttempt(txid, peers, own, slots, window_ms).run(partial(self._decide, txid))
 
+    def _may_write(self) -> bool:
+        return not self.engine.suspension.is_active and self._cluster.transactions.may_log()
+
     def _decide(
         self, txid: bytes, slots: list[int], lsns: list[bytes], rolls_back: bytes, report: bytes
     ) -> None:
         self.engine.refresh()
         try:
-            if self.engine.suspension.is_active or not self._cluster.transactions.may_log():
+            if not self._may_write():
                 raise ReplyError(b"it may not write now")
             self.steps.end(txid, COMMIT, slots if lsns else [], lsns, rolls_back, report)
         except ReplyError as error:
@@ -136,15 +141,24 @@ class CutRecovery(TaskComponent):
 
     # Rewrites of the append-only file.
 
+    def _delay_base(self, seconds: float, install: Callable[[], None]) -> bool:
+        """Keep the old files for as long as a commit in them may have to be rolled back."""
+
+        async def wait() -> None:
+            with trio.move_on_after(seconds):
+                await self._await_durability()
+            install()
+
+        return self._dependencies.commits != self._durable_commits and self.spawn(wait)
+
     async def _await_durability(self) -> None:
         """Wait until no power cut can make any commit so far incomplete.
 
-        A new base replaces the log from which such a commit would be rolled back. A commit may
-        depend on others through any shard, so all masters must have synced their logs.
+        A commit may depend on others through any shard, so all masters must have synced their logs.
         """
         commits = self._dependencies.commits
         wanted: dict[str, int] = {}
-        while commits != self._durable_commits:
+        while True:
             with contextlib.suppress(Unavailable):
                 async with self._connect() as peers:
                     statuses = await gather(peers, Peer.fetch_status)

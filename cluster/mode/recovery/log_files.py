@@ -48,18 +48,18 @@ class LogFiles:
         self,
         on_unit: Callable[[LogUnit], None],
         on_records: Callable[[list[Record]], None] | None = None,
-        after: LogUnit | None = None,
+        first: LogUnit | None = None,
     ) -> None:
         """Pass on each unit, and the keys of a snapshot, if they are wanted.
 
-        ``after`` is where to begin: its ``end``, with the ``db`` that is selected there.
+        ``first`` is the unit with which to begin. It must have a ``start``.
         """
         for file, path in enumerate(self._paths):
-            if after is not None and file < after.file:
+            if first is not None and file < first.file:
                 continue
-            start = after if after is not None and file == after.file else LogUnit(file, 0, 0)
+            start = first if first is not None and file == first.file else LogUnit(file, 0, 0)
             try:
-                with closing(self._read_chunks(file, start.end)) as chunks:
+                with closing(self._read_chunks(file, start.start)) as chunks:
                     await self._read_file(start, chunks, on_unit, on_records)
             except (OSError, AofFormatError, RdbError) as error:
                 raise CannotRollBack(f"{path} cannot be read: {error}") from None
@@ -83,7 +83,7 @@ class LogFiles:
         on_unit: Callable[[LogUnit], None],
         on_records: Callable[[list[Record]], None] | None,
     ) -> None:
-        data, offset = next(chunks, b""), start.end
+        data, offset = next(chunks, b""), start.start
         if not offset and data.startswith(MAGIC):
             keyspace = self._engine.keyspace
             reader = RdbReader(keyspace.types.codecs, keyspace.limits)

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from sentrio.node.persistence.aof import AppendOnlyFile
     from sentrio.node.server.server import Server
 
-BOOKMARK_BYTES: Final = 256 * 1024  # of the log between two places at which a pass can begin
+BOOKMARK_BYTES: Final = 64 * 1024  # of the log between two places at which a pass can begin
 MAX_RESTORED_BYTES: Final = 256 * 1024 * 1024  # they are logged, and applied, in one piece
 KEYS_PER_TURN: Final = 200
 
@@ -48,7 +48,7 @@ class ShardRollback:
         self._aof = aof
         self._log: LogFiles | None = None
         self._trace: Trace | None = None
-        # Places in the log, each with the latest time of a transaction before it.
+        # Units with which a pass can begin, each with the latest time of a transaction before it.
         self._bookmarks: list[tuple[int, LogUnit]] = []
 
     async def trace(self, gaps: list[Gap], void: dict[bytes, Commit], window_ms: int) -> Trace:
@@ -58,7 +58,7 @@ class ShardRollback:
         if self._log is not None:
             began = min([commit.time for commit in void.values()], default=0)
             earlier = [unit for time, unit in self._bookmarks if time < began]
-            await self._log.read(trace.add, after=earlier[-1] if earlier else None)
+            await self._log.read(trace.add, first=earlier[-1] if earlier else None)
         elif trace.may_find(dependencies.seen):
             self._log = LogFiles(self._server, self._aof)
             await self._read_all(self._log, trace)
@@ -71,17 +71,14 @@ class ShardRollback:
 
     async def _read_all(self, log: LogFiles, trace: Trace) -> None:
         """Trace the whole log, and note where later passes can begin."""
-        previous = LogUnit(-1, 0, 0)
         latest = 0
+        marked = (0, 0)
 
         def add(unit: LogUnit) -> None:
-            nonlocal previous, latest
-            is_far = unit.end // BOOKMARK_BYTES != previous.end // BOOKMARK_BYTES
-            if is_far and unit.file == previous.file and previous.end:
-                bookmark = LogUnit(unit.file, unit.db, unit.time)
-                bookmark.end = previous.end
-                self._bookmarks.append((latest, bookmark))
-            previous = unit
+            nonlocal latest, marked
+            if unit.start and (unit.file, unit.start // BOOKMARK_BYTES) != marked:
+                marked = (unit.file, unit.start // BOOKMARK_BYTES)
+                self._bookmarks.append((latest, unit))
             if unit.commit is not None:
                 latest = max(latest, unit.commit.time)
             trace.add(unit)
@@ -136,6 +133,7 @@ class ShardRollback:
             server.files.sync_folder(self._aof.directory.parent)
         except OSError as error:
             raise CannotRollBack(f"{path} cannot be written: {explain(error)}") from None
+        server.log.warning(f"{len(units)} writes of incomplete transactions are set aside in {path}")
         return len(units)
 
 

@@ -67,6 +67,7 @@ class ShardTransactions(TaskComponent):
         self._guard = LockGuard(engine, cluster.redirector, self.participant)
         self._is_guarding = False
         self._is_loaded = False
+        self._needs_sync = False  # the append-only file has a part that must be durable at once
         self._may_be_committing = False  # a part may have released its locks, but not its keys
         self._ticked_at = 0  # when the last tick came, or the guarding began, in milliseconds
         self._stalled_at = 0  # when the last tick came that was late
@@ -185,6 +186,9 @@ class ShardTransactions(TaskComponent):
 
     def _pass_locks_on(self) -> None:
         """Resume the requests and transactions for which slots have become free."""
+        if self._needs_sync:  # before the replies of the batch
+            self._needs_sync = False
+            self._cluster.sync.sync_aof()
         if not self._guard.is_due or self.engine.suspension.is_active:
             return
         self._guard.resume()
@@ -277,9 +281,7 @@ class ShardTransactions(TaskComponent):
     def logged(self, part: TransactionPart) -> None:
         # A rollback could not take these rare parts back, so a power cut must not tear them.
         if part.txid.startswith(RECOVERY_PREFIX) or changes_all_keys(part):
-            if self.participant.dependencies.shard:
-                self.engine.propagation.settle_background()
-                self._cluster.sync.sync_aof()
+            self._needs_sync = bool(self.participant.dependencies.shard)
 
     def is_silent(self, link: int) -> bool:
         silence = self.engine.keyspace.now - self.engine.sessions[link].last_read_ms

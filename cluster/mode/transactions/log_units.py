@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
+from sentrio.cluster.machine.completions import REQUESTS
 from sentrio.cluster.machine.transactions.dependencies import COMMIT_RECORD, SEEN_RECORD
 from sentrio.cluster.machine.transactions.participant import TransactionPart
 from sentrio.cluster.machine.transactions.rollback import CannotRollBack, Commit, LogUnit
+from sentrio.cluster.mode.completion_log import COMPLETIONS
 from sentrio.cluster.mode.transactions.workspace import LOG_NAME
 from sentrio.node.engine.command import MODULE, WRITE, Command
 from sentrio.node.engine.engine import Engine
@@ -17,6 +19,8 @@ GLOBAL_COMMANDS: Final = (b"flushall", b"flushdb", b"swapdb")
 # What these do to one key does not depend on their other keys.
 INDEPENDENT_COMMANDS: Final = (b"del", b"unlink", b"mset")
 ENTRY_PREFIX: Final = LOG_NAME + b":"
+REQUESTS_PREFIX: Final = b"%b:%b " % (COMPLETIONS, REQUESTS)
+UNCOUNTED_COMMANDS: Final = (b"select", b"publish", b"spublish")
 
 
 def changes_all_keys(part: TransactionPart) -> bool:
@@ -60,7 +64,10 @@ class UnitParser:
         self._file = start.file
         self._db = start.db
         self._time = start.time
-        self._open: LogUnit | None = None  # a MULTI without its EXEC
+        self._start = offset  # of the next unit
+        # The commands since then, each with its end, and whether a MULTI is open.
+        self._pending: list[tuple[Command, list[bytes], int]] = []
+        self._is_open = False
 
     def feed(self, data: bytes) -> list[LogUnit]:
         """Return the units that are complete. b"" ends the file.
@@ -75,22 +82,34 @@ class UnitParser:
             end = parser.ends[at]
             while times and times[-1][0] < end:
                 self._time = times.pop()[1] * 1000
-            unit = self._open or LogUnit(self._file, self._db, self._time)
             command = self._table.find_logged(argv)
             if type(command) is not Command:
                 raise CannotRollBack(f"the append-only file has the unknown command {argv[0]!r}")
-            if command.name == b"multi":
-                self._open = unit
-            elif command.name == b"exec":
-                self._open = None
+            if command.name in (b"multi", b"exec"):
+                self._is_open = command.name == b"multi"
             else:
-                self._add(unit, command, argv)
-            if self._open is None:
-                unit.end = end
-                units.append(unit)
+                self._pending.append((command, argv, end))
+            if not self._is_open:
+                self._close(units)
+                self._start = end
         if times:
             self._time = times[0][1] * 1000
         return units
+
+    def _close(self, units: list[LogUnit]) -> None:
+        """Turn the pending commands into units: one for each request, if the log tells them apart."""
+        pending, self._pending = self._pending, []
+        starts = _find_requests(pending) if len(pending) > 2 else []
+        unit = LogUnit(self._file, self._db, self._time)
+        unit.start = self._start
+        for at, (command, argv, end) in enumerate(pending):
+            if starts and starts[-1] == at:
+                starts.pop()
+                units.append(unit)
+                unit = LogUnit(self._file, self._db, self._time)
+            self._add(unit, command, argv)
+            unit.end = end
+        units.append(unit)
 
     def _add(self, unit: LogUnit, command: Command, argv: list[bytes]) -> None:
         unit.commands.append(argv)
@@ -114,3 +133,24 @@ class UnitParser:
                     self._sources.setdefault(key, set()).update(keys)
             unit.keys += keys
             unit.written += written
+
+
+def _find_requests(commands: list[tuple[Command, list[bytes], int]]) -> list[int]:
+    """Return where each request of a MULTI but the first begins, in descending order.
+
+    The numbers in the log are those of :meth:`.CommandLog.describe_held`.
+    """
+    counted: list[int] = []
+    for at, (command, argv, _) in enumerate(commands):
+        if command.name == b"echo" and argv[1].startswith(REQUESTS_PREFIX):
+            line = argv[1][len(REQUESTS_PREFIX) : argv[1].index(b"\n")]
+            numbers = [int(word) for word in line.split()]
+            if numbers[0] != len(counted):
+                break  # a replica may log other commands than its master
+            inner: set[int] = set()
+            for group in range(1, len(numbers), 2):
+                inner.update(range(numbers[group] + 1, numbers[group + 1]))
+            return [counted[each] for each in range(len(counted) - 1, 0, -1) if each not in inner]
+        if command.name not in UNCOUNTED_COMMANDS:
+            counted.append(at)
+    return []

@@ -155,8 +155,7 @@ class ScratchEngine(KeyspaceObserver):
     def begin_replay(self) -> Engine:
         """Return the engine, which from now on serves only to replay a log. Nothing expires."""
         self.begin()
-        self.keyspace.notify_flags = 0
-        self.keyspace.ignore(self)
+        self.keyspace.unobserve(self)
         self.keyspace.inhibit_expiry(APPLYING_MASTER_STREAM, True)
         self._engine.command_log.detach(self._log)
         return self._engine

@@ -47,6 +47,7 @@ class SyncReport:
     async_replicas: int = 0
     waiting_for: tuple[str, ...] = ()
     last_loss: str = ""
+    last_rollback: str = ""
 
     @property
     def takes_part(self) -> bool:
@@ -79,6 +80,7 @@ class SyncReport:
             "async_replicas": self.async_replicas,
             "waiting_for": list(self.waiting_for),
             "last_loss": self.last_loss or None,
+            "last_rollback": self.last_rollback or None,
         }
 
 
@@ -105,6 +107,7 @@ def read_sync_report(info: Mapping[str, str]) -> SyncReport:
         async_replicas=int(info.get("sync_async_replicas", 0)),
         waiting_for=_split(info.get("sync_waiting_for", "")),
         last_loss=info.get("sync_last_loss", ""),
+        last_rollback=info.get("sync_last_rollback", ""),
     )
 
 
@@ -179,10 +182,12 @@ def _examine(name: str, report: SyncReport) -> dict[str, str]:
             "0`, and in a cluster `cluster-replica-no-failover yes`."
         )
     if report.last_loss:
+        rollback = report.last_rollback[:1].upper() + report.last_rollback[1:]
         found[LOSS] = (
-            f"The shard of {name} has recovered, but {report.last_loss}. Check the writes of that "
-            "time, then dismiss this with CONFIG RESETSTAT on the master. With `appendfsync "
-            "always`, a power cut loses none."
+            f"The shard of {name} has recovered, but {report.last_loss}. "
+            + (f"{rollback}. " if rollback else "")
+            + "Check the writes of that time, then dismiss this with CONFIG RESETSTAT on the "
+            "master. With `appendfsync always`, a power cut loses none."
         )
     return found
 
