@@ -38,11 +38,12 @@ from tests.simulation.trace import Trace
 from tests.workload.platform import NODE_OPTIONS, Broken, Contents, Program, compare_data
 from tests.workload.rounds import Workload, draw_deployment
 from tests.workload.search_rounds import SearchWorkload, SyncSearchWorkload
-from tests.workload.sync_deployment import SyncDeployment
+from tests.workload.sync_deployment import SyncCluster, SyncDeployment
 from tests.workload.sync_rounds import (
     BackupWorkload,
     FailoverWorkload,
     KillWorkload,
+    PowerCutWorkload,
     ShopWorkload,
     SyncWorkload,
     draw_sync_deployment,
@@ -254,6 +255,13 @@ def run_failovers(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]
 def run_shop(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
     """Like :func:`run_synchronous`, always in a cluster, whose slots move and routers die."""
     return run_workload(seed, echo, lambda on: ShopWorkload(_draw_protected(on, seed, 1.0)))
+
+
+def run_power_cuts(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
+    """Like :func:`run_shop`, with `appendfsync everysec` and power cuts, which must tear nothing."""
+    return run_workload(
+        seed, echo, lambda on: PowerCutWorkload(SyncCluster(on, random.Random(seed), "everysec"))
+    )
 
 
 def run_backups(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:

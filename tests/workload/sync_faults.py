@@ -323,6 +323,14 @@ async def _cut_all_power(round: Round) -> None:
     await _start_all(round, processes)
 
 
+async def _cut_shard_power(round: Round) -> None:
+    processes = list(round.shard)
+    for process in processes:
+        round.crash(process, power=True)
+    await round.wait(0, 0.5, 2)
+    await _start_all(round, processes)
+
+
 async def _restart_all(round: Round) -> None:
     """Shut all servers down, at once or one after another, and start them again."""
     processes = [*round.deployment.nodes, *round.deployment.helpers]
@@ -508,6 +516,7 @@ DISRUPTIONS: Final[dict[str, Fault]] = faults.DISRUPTIONS | {
     "cut all power": _cut_all_power,
     "restart all": _restart_all,
     "remove replica": _remove_replica,
+    "cut shard power": _cut_shard_power,
 }
 OPERATIONS: Final[dict[str, Fault]] = faults.OPERATIONS | {
     "add replica": _add_replica,
@@ -521,6 +530,7 @@ FAULTS: Final = DISRUPTIONS | OPERATIONS
 WEIGHTS: Final = {
     "series": 4,
     "long series": 0,
+    "cut shard power": 0,
     "overlap": 5,
     "isolate master": 2,
     "interrupt moves": 4,
@@ -530,7 +540,7 @@ MAY_LEAVE_UNCONFIRMED: Final = frozenset({*DISRUPTIONS, "disconnect", "switch on
 
 # Faults that stop and start sentinels, and those that do so with nodes other than the shard's.
 _OF_SENTINELS: Final = {"kill helper", "stop sentinels", "lose sentinel disk", "change sentinels"}
-_OF_ALL: Final = {"cut all power", "restart all"}
+_OF_ALL: Final = {"cut all power", "cut shard power", "restart all"}
 _NEW_MASTERS: Final = {*DISRUPTIONS, "fail over"}
 CONFLICTS: Final[dict[str, set[str]]] = {
     **dict.fromkeys(_OF_SENTINELS, _OF_SENTINELS | _OF_ALL),

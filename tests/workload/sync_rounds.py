@@ -246,6 +246,13 @@ class FailoverWorkload(SyncWorkload):
     themes = ("long series",)
 
 
+class PowerCutWorkload(SyncWorkload):
+    """One run of a cluster whose shards lose the ends of their logs, all at once or one alone."""
+
+    themes = ("cut all power", "cut shard power", "cut all power")
+    think_seconds = 0.05
+
+
 class ShopWorkload(SyncWorkload):
     """One run of a cluster, with the faults that concern transactions over several slots most."""
 
