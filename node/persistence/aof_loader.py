@@ -143,7 +143,11 @@ class AofLoader:
             files.close(descriptor)
         start = parser.position or self.position
         if start is not None:
-            self.position = (start[0], start[1] + replay.valid_up_to - parser.comment_bytes, start[2])
+            self.position = (
+                start[0],
+                start[1] + replay.valid_up_to - parser.comment_bytes,
+                start[2],
+            )
         if replay.valid_up_to < total:
             self._truncate_tail(name, replay, total, truncate=truncate, last=last)
 

@@ -91,7 +91,9 @@ class Shop:
         if len(lists[self.done]) > len(self.deliveries) + unknown:
             raise Broken(f"{self.done.decode()} has tokens that no consumer has received")
 
-    def check_atomicity(self, lists: Mapping[bytes, list[bytes]], counters: Mapping[bytes, int]) -> None:
+    def check_atomicity(
+        self, lists: Mapping[bytes, list[bytes]], counters: Mapping[bytes, int]
+    ) -> None:
         """Raise Broken if a loss of writes has left half of a transfer."""
         for order in self.history:
             if order.accounts:

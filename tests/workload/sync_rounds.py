@@ -152,12 +152,17 @@ class SyncWorkload(Workload):
         elif not any("not rolled back" in report for report in self._list_rollbacks()):
             shop.check_atomicity(lists, counters)
             self.counts["consistent cuts"] += 1
+            self.counts["rollbacks"] += any(
+                "were rolled" in each for each in self._list_rollbacks()
+            )
         for key in (*lists, *counters):
             await deployment.order(deployment.routers[0], "DEL", key)
 
     def _list_rollbacks(self) -> list[str]:
         reports = self._deployment.reports
-        return [reports[master].get("sync_last_rollback", "") for master in self._deployment.masters]
+        return [
+            reports[master].get("sync_last_rollback", "") for master in self._deployment.masters
+        ]
 
     async def _read_shop(self, shop: Shop) -> tuple[dict[bytes, list[bytes]], dict[bytes, int]]:
         """Return the lists and the counters, as the masters have them at rest. Raises NotYet."""

@@ -201,10 +201,19 @@ def add_step(request: list[bytes], kind: bytes, words: list[bytes]) -> None:
     request.extend(words)
 
 
-def encode_response(status: bytes, token: int, time: int, lsn: bytes, replies: list[bytes]) -> bytes:
+def encode_response(
+    status: bytes, token: int, time: int, lsn: bytes, replies: list[bytes]
+) -> bytes:
     """Return a participant's reply. ``replies`` are encoded."""
     count = len(replies) + FIRST_REPLY
-    return b"*%d\r\n%b:%d\r\n:%d\r\n+%b\r\n%b" % (count, status, token, time, lsn, b"".join(replies))
+    return b"*%d\r\n%b:%d\r\n:%d\r\n+%b\r\n%b" % (
+        count,
+        status,
+        token,
+        time,
+        lsn,
+        b"".join(replies),
+    )
 
 
 def split_response(wire: bytes) -> list[bytes]:

@@ -32,8 +32,18 @@ from typing import Final, Protocol
 
 from sentrio.cluster.machine.checking import CHECKS_INVARIANTS
 from sentrio.cluster.machine.transactions import invariants
-from sentrio.cluster.machine.transactions.dependencies import CLOSE_RECORD, COMMIT_RECORD, SEEN_RECORD, Dependencies
-from sentrio.cluster.machine.transactions.locks import RECOVERY_PREFIX, WHOLE_SHARD, Locks, SlotLocks
+from sentrio.cluster.machine.transactions.dependencies import (
+    CLOSE_RECORD,
+    COMMIT_RECORD,
+    SEEN_RECORD,
+    Dependencies,
+)
+from sentrio.cluster.machine.transactions.locks import (
+    RECOVERY_PREFIX,
+    WHOLE_SHARD,
+    Locks,
+    SlotLocks,
+)
 from sentrio.cluster.machine.transactions.messages import (
     COMMIT,
     DONE,

@@ -112,15 +112,16 @@ class TransactionCommands(ClusterFamily):
             participant.forget(txid)
         return OK
 
+    # It is no write, since a shard that refuses writes can take part if it has nothing to change.
     @GROUP.command(
         "cluster|transaction_recovery",
         -3,
-        f"write {FLAGS}",
+        f"readonly {FLAGS}",
         since="7.4.0",
         complexity="O(N) for N bytes of the append-only file, in the background.",
         summary="Takes part in the rollback of transactions that a power cut has left incomplete.",
         syntax="step:string [argument:string [argument:string ...]]",
-        categories="-write",
+        categories="-read",
         doc_flags=("syscmd",),
     )
     def recover(self, ctx: Session, argv: list[bytes]) -> Reply:

@@ -53,7 +53,9 @@ class CutRecovery(TaskComponent):
         in_sync = self._cluster.sync.in_sync
         assert in_sync is not None
         record = in_sync.record
-        self._participant.take_over(record.shard.encode(), record.master_epoch, record.loss.encode())
+        self._participant.take_over(
+            record.shard.encode(), record.master_epoch, record.loss.encode()
+        )
         self.tick(0)
 
     def tick(self, now_ns: int) -> None:
@@ -94,6 +96,8 @@ class CutRecovery(TaskComponent):
                 async with self._connect() as peers:
                     await self._attempt(peers)
             except Unavailable as error:
+                if str(error) != self._obstacle:
+                    self._server.log.notice(f"The recovery of transactions waits for {error}")
                 self._obstacle = str(error)
                 if error.is_loading and self._participant.locks.is_closed:
                     self._loading_at = self.engine.keyspace.now
@@ -108,7 +112,7 @@ class CutRecovery(TaskComponent):
         own = next((peer for peer in peers if peer.node is state.myself), None)
         if own is None or len(peers) == 1:
             # A shard syncs its log before it gives slots away, so it has lost nothing of those.
-            if self._cluster.machine.shard.is_decided and self._may_write():
+            if self._cluster.machine.shard.is_decided and self.steps.may_write():
                 self._participant.close_gaps(NOTHING_TO_DO.encode())
             return
         for peer in peers[: peers.index(own)]:
@@ -125,16 +129,11 @@ class CutRecovery(TaskComponent):
         window_ms = self._server.config.integer("cluster-rollback-window")
         await RecoveryAttempt(txid, peers, own, slots, window_ms).run(partial(self._decide, txid))
 
-    def _may_write(self) -> bool:
-        return not self.engine.suspension.is_active and self._cluster.transactions.may_log()
-
     def _decide(
         self, txid: bytes, slots: list[int], lsns: list[bytes], rolls_back: bytes, report: bytes
     ) -> None:
         self.engine.refresh()
         try:
-            if not self._may_write():
-                raise ReplyError(b"it may not write now")
             self.steps.end(txid, COMMIT, slots if lsns else [], lsns, rolls_back, report)
         except ReplyError as error:
             raise Unavailable(self._cluster.state.myself, error.text.decode()) from None

@@ -72,7 +72,9 @@ class RecoveryAttempt:
                 await peer.call(messages.POLL, self._txid)
 
     async def _recover(self, gaps: list[Gap], decide: Decide) -> None:
-        began = dt.datetime.fromtimestamp(max([gap.since for gap in gaps], default=0) / 1000, dt.UTC)
+        began = dt.datetime.fromtimestamp(
+            max([gap.since for gap in gaps], default=0) / 1000, dt.UTC
+        )
         suffix = began.strftime("%Y%m%dT%H%M%SZ.aof")
         try:
             await self._trace(gaps)
@@ -100,7 +102,9 @@ class RecoveryAttempt:
         lsns = await gather(
             others, lambda peer: peer.call(messages.PREPARE, self._txid, decider, *words)
         )
-        decide([self._slots[peer] for peer in (self._own, *others)], lsns, *words)
+        prepared = {peer: lsn for peer, lsn in zip(others, lsns, strict=True) if lsn is not None}
+        slots = [self._slots[peer] for peer in (self._own, *prepared)]
+        decide(slots, list(prepared.values()), *words)
 
     async def _trace(self, gaps: list[Gap]) -> None:
         """Collect the void transactions. Raises CannotRollBack."""

@@ -133,7 +133,9 @@ class ShardRollback:
             server.files.sync_folder(self._aof.directory.parent)
         except OSError as error:
             raise CannotRollBack(f"{path} cannot be written: {explain(error)}") from None
-        server.log.warning(f"{len(units)} writes of incomplete transactions are set aside in {path}")
+        server.log.warning(
+            f"{len(units)} writes of incomplete transactions are set aside in {path}"
+        )
         return len(units)
 
 

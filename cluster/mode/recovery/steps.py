@@ -19,6 +19,7 @@ from sentrio.cluster.mode.recovery.shard_rollback import ShardRollback
 from sentrio.cluster.mode.tasks import TaskComponent
 from sentrio.cluster.mode.transactions.scratch import ScratchEngine
 from sentrio.node.composition import DATA_GROUPS
+from sentrio.node.engine.reply_marks import ACCESS_WRITE
 from sentrio.node.persistence.aof import ON
 from sentrio.node.persistence.aof_writer import NEVER
 from sentrio.node.protocol.resp import OK, Reply, ReplyError
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 NOT_NOW: Final = b"TRYAGAIN The shard cannot be locked now, or the recovery has lost its lock"
+NO_WRITES: Final = b"TRYAGAIN The shard accepts no writes now"
 FILE_NAME: Final = re.compile(rb"(rolled-back|incomplete)-\w+\.aof")
 
 
@@ -50,6 +52,8 @@ class RecoverySteps(TaskComponent):
 
     def execute(self, link: Session, step: bytes, words: list[bytes]) -> Reply:
         """Return the reply to a step. Raises ReplyError, ValueError or IndexError."""
+        if not self._participant.is_active:
+            raise ReplyError(NOT_NOW)
         if step == messages.STATUS:
             return self._report_status()
         if not words[0].startswith(RECOVERY_PREFIX):
@@ -77,7 +81,11 @@ class RecoverySteps(TaskComponent):
             except CannotRollBack as error:
                 return str(error).encode()
         if step == messages.PREPARE:
-            self.end(words[0], transactions.PREPARE, [int(words[1])], [], words[2], words[3])
+            if not self.end(
+                words[0], transactions.PREPARE, [int(words[1])], [], words[2], words[3]
+            ):
+                return None
+            link.marks.next |= ACCESS_WRITE
             return self._participant.dependencies.latest
         raise ValueError(f"the step {step!r} is unknown")
 
@@ -111,7 +119,11 @@ class RecoverySteps(TaskComponent):
     def _renew(self, txid: bytes) -> ShardRollback:
         """Keep an attempt's part from timing out, and return its work. Raises ReplyError."""
         rollback, link = self._rollback, self._link
-        if rollback is None or link is None or rollback.part is not self._participant.parts.get(txid):
+        if (
+            rollback is None
+            or link is None
+            or rollback.part is not self._participant.parts.get(txid)
+        ):
             raise ReplyError(NOT_NOW)
         self._send(link, make_request(txid, transactions.MORE, {}, transactions.KEEP, [], False))
         return rollback
@@ -147,8 +159,11 @@ class RecoverySteps(TaskComponent):
         lsns: list[bytes],
         rolls_back: bytes,
         report: bytes,
-    ) -> None:
-        """Prepare or commit an attempt's part, which closes all gaps. Raises ReplyError."""
+    ) -> bool:
+        """Prepare or commit an attempt's part, which closes all gaps. Raises ReplyError.
+
+        Return False if the part has been released instead, because it has nothing to change.
+        """
         part = self._renew(txid).part
         if rolls_back != b"1":
             part.changes.clear()
@@ -156,11 +171,21 @@ class RecoverySteps(TaskComponent):
         if gaps or part.changes:
             high = max([gap.high for gap in gaps], default=0)
             part.changes.append([RECORD_CHANGE, b"0", b"2", CLOSE_RECORD, b"%d" % high, report])
+        is_needed = bool(part.changes) or ending == transactions.COMMIT
+        if not is_needed:
+            ending, slots = transactions.RELEASE, []
+        elif not self.may_write():
+            raise ReplyError(NO_WRITES)
         argv = make_request(txid, transactions.MORE, {}, ending, slots, True)
         add_step(argv, transactions.LSNS, [b" ".join(lsns)])
         assert self._link is not None
         if self._send(self._link, argv) != transactions.DONE:
             raise ReplyError(NOT_NOW)
+        return is_needed
+
+    def may_write(self) -> bool:
+        """Return whether the node may change its data now."""
+        return not self.engine.suspension.is_active and self._cluster.transactions.may_log()
 
     def _abandon(self) -> None:
         if self._work is not None:
