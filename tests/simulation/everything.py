@@ -258,7 +258,7 @@ def run_shop(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
 
 
 def run_power_cuts(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
-    """Like :func:`run_shop`, with `appendfsync everysec` and power cuts, which must tear nothing."""
+    """Like :func:`run_shop`, with power cuts, which must not tear a transaction."""
     return run_workload(
         seed, echo, lambda on: PowerCutWorkload(SyncCluster(on, random.Random(seed), "everysec"))
     )

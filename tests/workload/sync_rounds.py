@@ -143,7 +143,7 @@ class SyncWorkload(Workload):
             await self._check_shop(shop, has_lost=self.counts["losses reported"] > losses)
 
     async def _check_shop(self, shop: Shop, *, has_lost: bool) -> None:
-        """Check a round's shop, and delete its keys. A loss tears nothing, unless that is reported."""
+        """Check a round's shop, and delete its keys. A torn transaction must be reported."""
         deployment = self._deployment
         lists, counters = await deployment.insist(partial(self._read_shop, shop))
         if not has_lost:

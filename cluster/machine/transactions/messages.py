@@ -7,9 +7,9 @@ A request locks slots, executes steps, and may end the transaction, in that orde
 Lists of slots are numbers with spaces between them. A step is its kind, the number of its words,
 and these. ``TRANSACTION_RO`` is the same for requests that log nothing.
 
-The reply is an array: a status, the participant's fencing token, the part's time, the shard's latest
-LSN (:mod:`.dependencies`), and the replies of the steps in the client's protocol. After COMMIT,
-those of all deferred steps follow. After UNAVAILABLE, there is at most an error with the reason.
+The reply is an array: a status, the participant's fencing token, the part's time, the shard's
+latest LSN (:mod:`.dependencies`), and the replies of the steps in the client's protocol. After
+COMMIT, those of all deferred steps follow. After UNAVAILABLE, at most an error gives the reason.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import closing
 from typing import TYPE_CHECKING, Final
 
@@ -12,14 +12,12 @@ from sentrio.cluster.machine.transactions.rollback import CannotRollBack, LogUni
 from sentrio.cluster.mode.transactions.log_units import UnitParser, read_entry
 from sentrio.cluster.mode.transactions.workspace import LOG_NAME
 from sentrio.node.persistence.aof import ON
-from sentrio.node.persistence.aof_parser import AofFormatError
+from sentrio.node.persistence.aof_checksums import AofFormatError
 from sentrio.node.persistence.loading import check_end
 from sentrio.node.rdb.format import MAGIC, RdbError
 from sentrio.node.rdb.reader import RdbReader, Record
 
 if TYPE_CHECKING:
-    from collections.abc import Generator
-
     from sentrio.node.persistence.aof import AppendOnlyFile
     from sentrio.node.server.server import Server
 
@@ -87,7 +85,7 @@ class LogFiles:
         if not offset and data.startswith(MAGIC):
             keyspace = self._engine.keyspace
             reader = RdbReader(keyspace.types.codecs, keyspace.limits)
-            while data and not reader.finished:
+            while data:
                 records = reader.feed(data)
                 if on_records is not None:
                     on_records(records)

@@ -8,7 +8,7 @@
 | RESTORE | ID | OK. The work begins |
 | POLL | ID | Null during the work. Then why it is impossible or "", and new void transactions |
 | SETASIDE | ID, a file's name | The number of void writes in that file |
-| PREPARE | ID, the decider's slot, 1 to roll back, the report | The part's LSN. Null if it has no changes |
+| PREPARE | ID, the decider's slot, 1 to roll back, the report | The LSN, or null without changes |
 
 Lists of gaps and of transactions are one word, in which each is encoded like a request.
 """

@@ -14,7 +14,7 @@ from sentrio.node.client.connection import read_reply
 from sentrio.node.client.errors import ErrorReply, InvalidReply
 
 if TYPE_CHECKING:
-    from sentrio.cluster.machine.state import ClusterNode, ClusterState
+    from sentrio.cluster.machine.state import ClusterNode, State
 
 REPLY_TIMEOUT_SECONDS: Final = 10.0
 
@@ -37,7 +37,7 @@ class Status(NamedTuple):
     durable_offset: int
 
 
-def list_masters(state: ClusterState) -> list[ClusterNode]:
+def list_masters(state: State) -> list[ClusterNode]:
     """Return the nodes that have slots, in the order in which routers lock them."""
     nodes = [node for node in state.nodes.values() if node.slot_count]
     return sorted(nodes, key=lambda node: node.name)

@@ -14,7 +14,7 @@ from sentrio.cluster.mode.transactions.log_units import GLOBAL_COMMANDS
 from sentrio.node.engine.command import Command
 from sentrio.node.persistence.aof_replay import AofReplay, ReplayError
 from sentrio.node.persistence.dataset import RecordInserter
-from sentrio.node.persistence.dump import dump
+from sentrio.node.rdb.payload import dump
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.system.files import FileWriter, explain
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 BOOKMARK_BYTES: Final = 64 * 1024  # of the log between two places at which a pass can begin
-MAX_RESTORED_BYTES: Final = 256 * 1024 * 1024  # they are logged, and applied, in one piece
+MAX_RESTORED_BYTES: Final = 256 * 1024 * 1024  # they are logged, and applied, at once
 KEYS_PER_TURN: Final = 200
 
 

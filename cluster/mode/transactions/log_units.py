@@ -25,11 +25,8 @@ UNCOUNTED_COMMANDS: Final = (b"select", b"publish", b"spublish")
 
 def changes_all_keys(part: TransactionPart) -> bool:
     """Return whether a part has one of the GLOBAL_COMMANDS."""
-    for change in part.changes:
-        # A command without keys has at most three words.
-        if len(change) <= 6 and change[3].lower() in GLOBAL_COMMANDS:
-            return True
-    return False
+    # Those have at most three words, which follow the three that begin each change.
+    return any(len(each) <= 6 and each[3].lower() in GLOBAL_COMMANDS for each in part.changes)
 
 
 def read_entry(unit: LogUnit, entry: bytes) -> None:
@@ -59,7 +56,7 @@ class UnitParser:
         sources: dict[bytes, set[bytes]],
     ) -> None:
         self._table = engine.table
-        self._parser = AofParser(total, offset)
+        self._parser = AofParser(total, offset, verify=not start.start)
         self._sources = sources
         self._file = start.file
         self._db = start.db
@@ -97,7 +94,7 @@ class UnitParser:
         return units
 
     def _close(self, units: list[LogUnit]) -> None:
-        """Turn the pending commands into units: one for each request, if the log tells them apart."""
+        """Turn the pending commands into one unit for each request that the log tells apart."""
         pending, self._pending = self._pending, []
         starts = _find_requests(pending) if len(pending) > 2 else []
         unit = LogUnit(self._file, self._db, self._time)
