@@ -142,12 +142,50 @@ def test_what_depends_on_a_lost_transaction_goes_and_the_rest_stays() -> None:
         await client.call("DEL", "{a}gone")
         await recover(scene)
         assert await read(client, "{b}x", "{a}x", "{a}other", "{a}gone") == [
-            *(b"100", b"100", b"kept!", None)
+            *(b"100", b"100", b"kept!", b"1")
         ]
         assert await client.call("LRANGE", "{a}moved", 0, -1) == [b"1"]
         assert await client.call("EXISTS", "{d}copy", "{d}too") == 0
 
     run(scenario)
+
+
+def test_keys_of_other_databases_and_unrelated_large_values_stay() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        first, second = scene.cluster.shards
+        large = list_values("{b}large")["string"]
+        await client.pipeline([OPENING, *large, ("SELECT", 1), OPENING, ("SELECT", 0)])
+        await sync_disks(first, second)
+        await client.pipeline([*TRANSFER, ("RENAME", "{b}large", "{a}large")])
+        await trio.sleep(0.3)
+        crash(first, power=True)
+        scene.simulation.cut([node.host for node in first], [node.host for node in second])
+        for node in first:
+            node.start()
+        await scene.cluster.order(scene.router, "GET", "{b}x")  # once it has stopped waiting
+        await client.pipeline([("SELECT", 1), ("DEL", "{a}x"), ("SELECT", 0)])
+        await client.pipeline([*list_values("{c}new")["string"], ("RENAME", "{c}new", "{a}new")])
+        await recover(scene)
+        assert await read(client, "{b}x", "{a}x", "{a}large") == [b"100", b"100", None]
+        assert await client.call("EXISTS", "{a}new", "{b}large") == 2
+        assert await client.pipeline([("SELECT", 1), ("GET", "{a}x")]) == [b"OK", None]
+
+    run(scenario, CHUNKS, "cluster-databases 2", "cluster-recovery-timeout 1000")
+
+
+def test_a_lost_deadline_deletes_no_key_and_a_genuine_one_prevents_no_rollback() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        first, second = scene.cluster.shards
+        await client.pipeline([OPENING, ("SET", "{a}brief", 1, "PX", 4000)])
+        await sync_disks(first, second)
+        await client.pipeline([*TRANSFER[:-1], ("INCR", "{a}brief"), ("EXEC",)])
+        await client.pipeline([*TRANSFER[:-1], ("PEXPIRE", "{a}x", 200), ("EXEC",)])
+        crash(first, power=True)
+        await trio.sleep(5)
+        await recover(scene)
+        assert await read(client, "{b}x", "{a}x", "{a}brief") == [b"100", b"100", None]
+
+    run(scenario, "cluster-rollback-window 2000")
 
 
 def test_a_dependent_transaction_goes_from_all_its_shards() -> None:
@@ -172,7 +210,8 @@ def test_a_dependent_transaction_goes_from_all_its_shards() -> None:
     run(scenario, "cluster-recovery-timeout 1000")
 
 
-def test_a_prepared_part_whose_commit_is_lost_and_forgotten() -> None:
+@pytest.mark.parametrize("is_rewritten", [False, long(True)])
+def test_a_prepared_part_whose_commit_is_lost_and_forgotten(is_rewritten: bool) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         first, second = scene.cluster.shards
         await client.call(*OPENING)
@@ -182,8 +221,13 @@ def test_a_prepared_part_whose_commit_is_lost_and_forgotten() -> None:
         await client.pipeline(TRANSFER)
         await scene.cluster.wait_until(lambda: not get_participant(second[0]).outcomes)
         crash(first, power=True)
+        if is_rewritten:
+            await rewrite(scene, client)
         await recover(scene)
-        assert await read(client, "{b}x", "{a}x") == [b"100", b"100"]
+        if is_rewritten:
+            assert "were not rolled back" in await read_report(scene, first)
+        else:
+            assert await read(client, "{b}x", "{a}x") == [b"100", b"100"]
 
     run(scenario)
 
@@ -217,14 +261,12 @@ def test_a_rewrite_keeps_the_log_until_the_other_shards_have_synced() -> None:
         first, second = scene.cluster.shards
         await client.call(*OPENING)
         await sync_disks(first, second)
-        for node in list_nodes(first):
-            await scene.cluster.call(node, "CONFIG", "SET", "appendfsync", "everysec")
         await client.pipeline(TRANSFER)
         crash(first, power=True)
         await scene.cluster.call(second[0], "BGREWRITEAOF")
         await trio.sleep(1)
         await recover(scene)
-        assert await read(client, "{b}x", "{a}x") in ([b"100", b"100"], [b"97", b"103"])
+        assert await read(client, "{b}x", "{a}x") == [b"100", b"100"]
         await trio.sleep(2)
         info = parse_info(await scene.cluster.call(second[0], "INFO", "persistence"))
         assert (info["aof_rewrite_in_progress"], info["aof_last_bgrewrite_status"]) == ("0", "ok")
@@ -255,8 +297,15 @@ async def rewrite(scene: Scene, client: AsyncConnection) -> None:
     await trio.sleep(7)
 
 
+async def sort_by_pattern(scene: Scene, client: AsyncConnection) -> None:
+    await client.pipeline([("RPUSH", "{a}ids", 1), ("SET", "{a}name1", "ada")])
+    await client.call("SORT", "{a}ids", "GET", "{a}name*", "STORE", "{a}names")
+    await client.pipeline([("MULTI",), ("INCR", "{a}x"), ("RPUSH", "{a}names", "bob"), ("EXEC",)])
+
+
 @pytest.mark.parametrize(
-    ("event", "reason"), [(write_late, "cluster-rollback-window"), long(rewrite, "base of the")]
+    ("event", "reason"),
+    [(write_late, "rollback-window"), long(rewrite, "base of the"), long(sort_by_pattern, "SORT")],
 )
 def test_what_cannot_be_rolled_back_is_reported(event: Scenario, reason: str) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
@@ -335,5 +384,29 @@ def test_a_second_power_cut_during_the_recovery(victim: int, attribute: str) -> 
             await happened.wait()
         await recover(scene)
         assert await read(client, "{b}x", "{a}x") == [b"100", b"100"]
+
+    run(scenario)
+
+
+def test_malformed_steps_are_refused() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        commit = b"*3\r\n$1\r\nt\r\n$1\r\n1\r\n$1\r\nx\r\n"
+        steps: Pipeline = [
+            ("LOCK", "recovery1", SLOT, 8192),
+            ("LOCK", "other", SLOT, 8192),
+            ("LOCK", "recovery2", "slot", 8192),
+            ("NONSENSE", "recovery1"),
+            ("TRACE", "recovery1", 1000, "", commit),
+            ("TRACE", "recovery1", 1000, "*", ""),
+            ("SETASIDE", "recovery1", "../rolled-back-1.aof"),
+            ("PREPARE", "recovery1"),
+        ]
+        with scene.connect(scene.master) as node:
+            locked, *others = await node.pipeline(
+                [("CLUSTER", "TRANSACTION_RECOVERY", *step) for step in steps]
+            )
+        assert locked == b""
+        assert all("malformed" in reply.text for reply in others)
+        assert await client.call("INCR", "{b}x") == 1
 
     run(scenario)

@@ -42,27 +42,35 @@ class Gap:
     """The numbers between ``low`` and ``high``, which a shard may have assigned and then lost.
 
     since      when the shard recovered, in Unix milliseconds
+    oldest     the lowest number of the ``prepared`` parts
     prepared   the IDs of the parts that were prepared then, and have not committed since. Their
                commits may be among the lost records, and their deciders may have forgotten them.
     """
 
-    __slots__ = ("shard", "low", "high", "since", "prepared")
+    __slots__ = ("shard", "low", "high", "since", "oldest", "prepared")
 
     def __init__(self, words: list[bytes]) -> None:
         """Reverse :meth:`encode`. Raises ValueError."""
-        if len(words) < 4:
+        if len(words) < 5:
             raise ValueError("a gap is incomplete")
         self.shard = words[0]
-        self.low, self.high, self.since = int(words[1]), int(words[2]), int(words[3])
-        self.prepared = words[4:]
+        self.low, self.high, self.since, self.oldest = [int(word) for word in words[1:5]]
+        self.prepared = words[5:]
 
     def encode(self) -> list[bytes]:
         """Return the gap as words."""
-        return [self.shard, b"%d" % self.low, b"%d" % self.high, b"%d" % self.since, *self.prepared]
+        numbers = [b"%d" % number for number in (self.low, self.high, self.since, self.oldest)]
+        return [self.shard, *numbers, *self.prepared]
 
     def has(self, shard: bytes, number: int) -> bool:
         """Return whether an LSN is lost."""
         return shard == self.shard and self.low < number < self.high
+
+    def may_precede(self, shard: bytes, number: int) -> bool:
+        """Return whether a log that names an LSN may also name a lost one."""
+        return shard == self.shard and (
+            number > self.low or (len(self.prepared) > 0 and number >= self.oldest)
+        )
 
 
 class Dependencies:
@@ -86,17 +94,22 @@ class Dependencies:
         self._first = 0  # the lowest number of this master
 
     def take_over(
-        self, shard: bytes, epoch: int, loss: bytes, prepared: list[bytes], time: int
+        self, shard: bytes, epoch: int, loss: bytes, prepared: dict[bytes, bytes], time: int
     ) -> list[list[bytes]]:
         """Number records as the master of an epoch. Return the records that open a gap, if any.
 
         ``loss`` is what the sentinels have recorded about the shard's last loss of writes, or b"".
+        ``prepared`` has the LSN of each prepared part, by ID.
         """
         self.shard = shard[:SHARD_NAME_LENGTH]
         self._first = epoch << EPOCH_SHIFT
         if loss in (b"", self._loss):
             return []
-        numbers = [b"%d" % number for number in (self.seen.get(self.shard, 0), self._first, time)]
+        low = self.seen.get(self.shard, 0)
+        oldest = min(
+            [number for _, number in parse_lsns(b" ".join(prepared.values()))], default=low
+        )
+        numbers = [b"%d" % number for number in (low, self._first, time, oldest)]
         return [[GAP_RECORD, self.shard, *numbers, *prepared], [LOSS_RECORD, loss]]
 
     def assign(self) -> bytes:

@@ -238,7 +238,8 @@ class Participant:
 
     def take_over(self, shard: bytes, epoch: int, loss: bytes) -> None:
         """Note a promotion by the sentinels, as :meth:`.Dependencies.take_over` describes."""
-        prepared, time = list(self.prepared), self._driver.read_clock()
+        prepared = {txid: b"".join(record[7:]) for txid, record in self.prepared.items()}
+        time = self._driver.read_clock()
         records = self.dependencies.take_over(shard, epoch, loss, prepared, time)
         if records:
             self._driver.append(b"".join([self._apply(record) for record in records]))
@@ -421,10 +422,11 @@ class Participant:
         shared, exclusive = format_locks(self.locks.held[part.txid])
         changes = b"".join([encode_request(change) for change in part.changes])
         numbers = [b"%d" % decider, b"%d" % part.time]
-        record = [PREPARE_RECORD, part.txid, *numbers, shared, exclusive, changes]
+        lsn = self.dependencies.assign()
+        record = [PREPARE_RECORD, part.txid, *numbers, shared, exclusive, changes, lsn]
         self.prepared[part.txid] = record
         entry = encode_request(record)
-        if lsn := self.dependencies.assign():
+        if lsn:
             entry += self._apply([SEEN_RECORD, lsn])
         self._driver.append(entry)
         self._driver.logged(part)
@@ -593,7 +595,7 @@ class Participant:
             if record[0] == UNTIMED_OUTCOME_RECORD:
                 record[:2] = [OUTCOME_RECORD, *record[1:2], b"0"]
             kind = record[0]
-            if kind == PREPARE_RECORD and len(record) == 7 and (record[2] + record[3]).isdigit():
+            if kind == PREPARE_RECORD and len(record) >= 7 and (record[2] + record[3]).isdigit():
                 self.prepared[record[1]] = record
             elif kind == END_RECORD and len(record) == 2:
                 self.prepared.pop(record[1], None)

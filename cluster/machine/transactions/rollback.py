@@ -17,7 +17,12 @@ from typing import Final
 from sentrio.cluster.machine.transactions.dependencies import Gap, parse_lsns
 from sentrio.cluster.machine.transactions.locks import RECOVERY_PREFIX
 
-IN_SNAPSHOT: Final = "a transaction is older than the base of the append-only file"
+IN_SNAPSHOT: Final = "a transaction may be older than the base of the append-only file"
+DEADLINE_WORDS: Final = (b"PEXPIREAT", b"PXAT", b"ABSTTL")  # by which the log lets keys expire
+NEUTRAL_COMMANDS: Final = (b"DEL", b"UNLINK", b"SELECT", b"ECHO")  # they need no former value
+
+Key = tuple[int, bytes]
+"""A database's number, and a name."""
 
 
 class CannotRollBack(Exception):
@@ -63,8 +68,8 @@ class LogUnit:
         self.commands: list[list[bytes]] = []
         self.commit: Commit | None = None
         self.summary = b""
-        self.keys: list[bytes] = []
-        self.written: list[bytes] = []
+        self.keys: list[Key] = []
+        self.written: list[Key] = []
         self.is_global = False
 
 
@@ -85,8 +90,9 @@ class Trace:
     ) -> None:
         self.units: list[LogUnit] = []
         self.found: list[Commit] = []
-        self.tainted: set[bytes] = set()
-        self.touched: set[bytes] = set()
+        self.tainted: set[Key] = set()
+        self.touched: set[Key] = set()
+        self._expiring: set[Key] = set()  # a void write may have given these a deadline
         self._shard = shard
         self._gaps = gaps
         self._void = void
@@ -115,8 +121,10 @@ class Trace:
 
     def add(self, unit: LogUnit) -> None:
         """Process the next unit. Raises CannotRollBack."""
-        if unit.summary and self._is_lost(unit.summary):
-            raise CannotRollBack(IN_SNAPSHOT)
+        if unit.summary:
+            for shard, number in parse_lsns(unit.summary):
+                if shard != self._shard and any(g.may_precede(shard, number) for g in self._gaps):
+                    raise CannotRollBack(IN_SNAPSHOT)
         commit = unit.commit
         if commit is not None and (
             commit.txid in self._void
@@ -128,10 +136,24 @@ class Trace:
             return
         elif unit.is_global:
             raise CannotRollBack("a later command has changed whole databases")
-        elif commit is None and _is_deletion(unit):
-            self.tainted.difference_update(unit.keys)  # expiry must not count as a later write
-        elif not self.tainted.isdisjoint(unit.keys):
+        elif self.tainted.isdisjoint(unit.keys):
+            return
+        elif self._is_late_deletion(unit):
+            self.tainted.difference_update(unit.keys)
+        else:
             self._take_back(unit)
+
+    def _is_late_deletion(self, unit: LogUnit) -> bool:
+        """Return whether a unit is too late to be void, but has the same effect without the others.
+
+        Otherwise a key that expires in the end would prevent every rollback.
+        """
+        return (
+            unit.commit is None
+            and unit.time - self._began > self._window_ms
+            and self._expiring.isdisjoint(unit.keys)
+            and all(each[0].upper() in NEUTRAL_COMMANDS for each in unit.commands)
+        )
 
     def _take_back(self, unit: LogUnit) -> None:
         commit = unit.commit
@@ -147,6 +169,8 @@ class Trace:
         self.units.append(unit)
         self.tainted.update(unit.written)
         self.touched.update(unit.written)
+        if any(word in DEADLINE_WORDS for argv in unit.commands for word in argv):
+            self._expiring.update(unit.written)
         if commit is not None:
             self._missing.discard(commit.txid)
             known = self._void.get(commit.txid)
@@ -158,7 +182,3 @@ class Trace:
         """Raise CannotRollBack if this shard has a part of a void transaction, but not its log."""
         if self._missing:
             raise CannotRollBack(IN_SNAPSHOT)
-
-
-def _is_deletion(unit: LogUnit) -> bool:
-    return all(argv[0].upper() in (b"DEL", b"UNLINK", b"SELECT", b"ECHO") for argv in unit.commands)

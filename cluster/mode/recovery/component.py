@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
 RETRY_SECONDS: Final = 0.1
 MAX_RETRY_SECONDS: Final = 1.0
+RETRY_FACTOR: Final = 3
 FSYNC_POLL_SECONDS: Final = 0.5
 
 
@@ -43,6 +44,7 @@ class CutRecovery(TaskComponent):
         self._dialer = MigrationDialer(server, cluster)
         self._is_recovering = False
         self._loading_at = 0  # when another master was last seen loading, in Unix milliseconds
+        self._retry_at = 0.0  # the earliest time of the next attempt
         self._obstacle = ""  # why the last attempt has failed
         self._has_gaps = False  # as last logged
         self._durable_commits = 0  # how many of the log's commits all shards are known to keep
@@ -102,7 +104,7 @@ class CutRecovery(TaskComponent):
                 if error.is_loading and self._participant.locks.is_closed:
                     self._loading_at = self.engine.keyspace.now
             self.tick(0)
-            await trio.sleep(delay)
+            await trio.sleep_until(max(trio.current_time() + delay, self._retry_at))
             delay = min(delay * 1.5, MAX_RETRY_SECONDS)
         self._is_recovering = False
 
@@ -127,7 +129,14 @@ class CutRecovery(TaskComponent):
         txid = b"%b%016x" % (RECOVERY_PREFIX, self.engine.keyspace.random.getrandbits(64))
         slots = {peer: any_slots[peer.node] for peer in peers}
         window_ms = self._server.config.integer("cluster-rollback-window")
-        await RecoveryAttempt(txid, peers, own, slots, window_ms).run(partial(self._decide, txid))
+        attempt = RecoveryAttempt(txid, peers, own, slots, window_ms)
+        began = trio.current_time()
+        try:
+            await attempt.run(partial(self._decide, txid))
+        except Unavailable:
+            # Attempts that keep failing must leave the other shards most of their time.
+            self._retry_at = began + RETRY_FACTOR * (trio.current_time() - began)
+            raise
 
     def _decide(
         self, txid: bytes, slots: list[int], lsns: list[bytes], rolls_back: bytes, report: bytes

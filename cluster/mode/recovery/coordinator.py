@@ -112,32 +112,27 @@ class RecoveryAttempt:
         is_growing = True
         while is_growing:
             void = messages.encode_commits(self._void.values())
-            found = await self._work(messages.TRACE, *words, void)
+            results = await self._work(messages.TRACE, *words, void)
+            found = [each for word in results for each in messages.decode_commits(word).values()]
             is_growing = bool(found)
             for commit in sorted(found, key=lambda commit: len(commit.lsns)):
                 self._void[commit.txid] = commit
 
-    async def _work(self, step: bytes, *words: bytes) -> list[Commit]:
-        """Let all shards do a step, and return what they have found. Raises CannotRollBack."""
+    async def _work(self, step: bytes, *words: bytes) -> list[bytes]:
+        """Let all shards do a step, and return their results. Raises CannotRollBack."""
 
         async def work(peer: Peer) -> Reply:
             await peer.call(step, self._txid, *words)
             return await _wait(peer, messages.POLL, self._txid)
 
-        found: list[Commit] = []
-        for obstacle, commits in await gather(self._peers, work):
+        replies = await gather(self._peers, work)
+        for obstacle, _ in replies:
             if obstacle:
                 raise CannotRollBack(obstacle.decode())
-            found += messages.decode_commits(commits).values()
-        return found
+        return [result for _, result in replies]
 
     async def _set_aside(self, name: str) -> int:
-        words = (messages.SET_ASIDE, self._txid, name.encode())
-        counts = await gather(self._peers, lambda peer: peer.call(*words))
-        for count in counts:
-            if isinstance(count, bytes):
-                raise CannotRollBack(count.decode())
-        return sum(counts)
+        return sum(map(int, await self._work(messages.SET_ASIDE, name.encode())))
 
 
 async def _wait(peer: Peer, *words: bytes) -> Reply:

@@ -6,10 +6,11 @@
 | LOCK | ID, a slot, the number of slots | Null while it waits for the whole shard, then its gaps |
 | TRACE | ID, the window in milliseconds, gaps, void transactions | OK. The work begins |
 | RESTORE | ID | OK. The work begins |
-| POLL | ID | Null during the work. Then why it is impossible or "", and new void transactions |
-| SETASIDE | ID, a file's name | The number of void writes in that file |
+| SETASIDE | ID, a file's name | OK. The work begins |
+| POLL | ID | Null during the work. Then why it is impossible or "", and its result |
 | PREPARE | ID, the decider's slot, 1 to roll back, the report | The LSN, or null without changes |
 
+The result of TRACE is the new void transactions, and that of SETASIDE the number of void writes.
 Lists of gaps and of transactions are one word, in which each is encoded like a request.
 """
 
@@ -18,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from sentrio.cluster.machine.transactions.dependencies import Gap
+from sentrio.cluster.machine.transactions.dependencies import Gap, parse_lsns
 from sentrio.cluster.machine.transactions.rollback import Commit
 from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES, encode_request, take_requests
 
@@ -48,7 +49,10 @@ def encode_commits(commits: Iterable[Commit]) -> bytes:
 
 def decode_commits(word: bytes) -> dict[bytes, Commit]:
     """Reverse :func:`encode_commits`, and return the transactions by ID. Raises ValueError."""
-    return {txid: Commit(txid, int(time), lsns) for txid, time, lsns in _split(word)}
+    commits = {txid: Commit(txid, int(time), lsns) for txid, time, lsns in _split(word)}
+    for commit in commits.values():
+        parse_lsns(commit.lsns)
+    return commits
 
 
 def _split(word: bytes) -> list[list[bytes]]:

@@ -51,6 +51,7 @@ class Peer:
         self._dialer = dialer
         self._stream: trio.abc.Stream | None = None
         self._reader = ReplyReader()
+        self._is_broken = False  # a late reply could be taken for that of the next request
         self._turn = trio.StrictFIFOLock()
 
     async def fetch_status(self) -> Status | None:
@@ -68,11 +69,15 @@ class Peer:
         try:
             with trio.fail_after(REPLY_TIMEOUT_SECONDS):
                 async with self._turn:
+                    if self._is_broken:
+                        raise trio.BrokenResourceError
+                    self._is_broken = True
                     if self._stream is None:
-                        ping = encode_requests([("CLUSTER", "MYID")])
-                        self._stream = await self._dialer.ask(self.node, ping, "other shard")
+                        greeting = encode_requests([("CLUSTER", "MYID")])
+                        self._stream = await self._dialer.ask(self.node, greeting, "other shard")
                     await self._stream.send_all(request)
                     reply = await read_reply(self._stream, self._reader)
+                    self._is_broken = False
         except (Rejected, InvalidReply, OSError) as error:
             raise Unavailable(self.node, str(error)) from None
         except (trio.TooSlowError, trio.BrokenResourceError, trio.ClosedResourceError):

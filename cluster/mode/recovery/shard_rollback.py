@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -10,13 +11,13 @@ import trio
 from sentrio.cluster.machine.transactions.rollback import CannotRollBack, Commit, LogUnit, Trace
 from sentrio.cluster.mode.recovery.log_files import LogFiles
 from sentrio.cluster.mode.transactions.in_place import EFFECT, add_change
-from sentrio.cluster.mode.transactions.log_units import GLOBAL_COMMANDS
+from sentrio.cluster.mode.transactions.log_units import GLOBAL_COMMANDS, UNNAMED_KEYS
 from sentrio.node.engine.command import Command
 from sentrio.node.persistence.aof_replay import AofReplay, ReplayError
-from sentrio.node.persistence.dataset import RecordInserter
-from sentrio.node.rdb.payload import dump
+from sentrio.node.persistence.dataset import AUTOSYNC_BYTES, RecordInserter
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.protocol.slots import key_slot
+from sentrio.node.rdb.payload import dump_chunks
 from sentrio.node.system.files import FileWriter, explain
 
 if TYPE_CHECKING:
@@ -24,12 +25,13 @@ if TYPE_CHECKING:
     from sentrio.cluster.machine.transactions.participant import TransactionPart
     from sentrio.cluster.mode.component import ClusterMode
     from sentrio.cluster.mode.transactions.scratch import ScratchEngine
+    from sentrio.node.keyspace.database import Database
     from sentrio.node.persistence.aof import AppendOnlyFile
     from sentrio.node.server.server import Server
 
 BOOKMARK_BYTES: Final = 64 * 1024  # of the log between two places at which a pass can begin
 MAX_RESTORED_BYTES: Final = 256 * 1024 * 1024  # they are logged, and applied, at once
-KEYS_PER_TURN: Final = 200
+UNITS_PER_TURN: Final = 200
 
 
 class ShardRollback:
@@ -64,7 +66,7 @@ class ShardRollback:
             await self._read_all(self._log, trace)
         trace.finish()
         state = self._cluster.state
-        for slot in {key_slot(key) for key in trace.touched}:
+        for slot in {key_slot(key) for _, key in trace.touched}:
             if state.owners[slot] is not state.myself or slot in state.migrating:
                 raise CannotRollBack(f"slot {slot} has moved since")
         return trace
@@ -78,7 +80,9 @@ class ShardRollback:
             nonlocal latest, marked
             if unit.start and (unit.file, unit.start // BOOKMARK_BYTES) != marked:
                 marked = (unit.file, unit.start // BOOKMARK_BYTES)
-                self._bookmarks.append((latest, unit))
+                bookmark = LogUnit(unit.file, unit.db, unit.time)
+                bookmark.start = unit.start
+                self._bookmarks.append((latest, bookmark))
             if unit.commit is not None:
                 latest = max(latest, unit.commit.time)
             trace.add(unit)
@@ -90,31 +94,34 @@ class ShardRollback:
         trace, log = self._trace, self._log
         if trace is None or log is None or not trace.tainted:
             return
+        names = _add_sources([name for _, name in trace.tainted], log.sources)
+        if UNNAMED_KEYS in names:
+            raise CannotRollBack("one of their keys is the result of a SORT with a pattern")
         try:
-            await _replay(log, trace, scratch, _add_sources(trace.tainted, log.sources))
-            for count, key in enumerate(sorted(trace.tainted), 1):
-                self._restore_key(scratch, key)
-                if not count % KEYS_PER_TURN:
-                    await trio.lowlevel.checkpoint()
+            await _replay(log, trace, scratch, names)
+            for index, name in sorted(trace.tainted):
+                await self._restore_key(scratch.keyspace.databases[index], name)
         except ReplayError as error:
             raise CannotRollBack(f"the append-only file cannot be replayed: {error}") from None
         finally:
             scratch.keyspace.flush(scratch.keyspace.databases)
 
-    def _restore_key(self, scratch: ScratchEngine, key: bytes) -> None:
+    async def _restore_key(self, old: Database, key: bytes) -> None:
         keyspace = self._server.engine.keyspace
-        for db, old in zip(keyspace.databases, scratch.keyspace.databases, strict=True):
-            value, deadline = old.stored(key), old.deadline(key)
-            if value is not None and (deadline is None or deadline > keyspace.now):
-                payload = dump(keyspace.types.codecs, value, False)
-                words = [b"RESTORE", key, b"%d" % (deadline or 0), payload, b"REPLACE", b"ABSTTL"]
-                add_change(self.part, EFFECT, db.index, 2, words)
-            elif db.stored(key) is not None:
-                add_change(self.part, EFFECT, db.index, 2, [b"DEL", key])
-        if self.part.size > MAX_RESTORED_BYTES:
-            raise CannotRollBack(f"their keys have more than {MAX_RESTORED_BYTES >> 20} MB")
+        value, deadline = old.stored(key), old.deadline(key)
+        words = [b"DEL", key]
+        if value is not None and (deadline is None or deadline > keyspace.now):
+            payload = bytearray()
+            for chunk in dump_chunks(keyspace.types.codecs, value, False):
+                payload += chunk
+                if self.part.size + len(payload) > MAX_RESTORED_BYTES:
+                    raise CannotRollBack(f"their keys exceed {MAX_RESTORED_BYTES >> 20} MB")
+                await trio.lowlevel.checkpoint()
+            expiry = b"%d" % (deadline or 0)
+            words = [b"RESTORE", key, expiry, bytes(payload), b"REPLACE", b"ABSTTL"]
+        add_change(self.part, EFFECT, old.index, 2, words)
 
-    def set_aside(self, name: str) -> int:
+    async def set_aside(self, name: str) -> int:
         """Write the void units to a file in `dir`, as commands. Return how many there are."""
         units = [] if self._trace is None else self._trace.units
         if not units:
@@ -122,12 +129,14 @@ class ShardRollback:
         server = self._server
         path = self._aof.directory.path_in_parent(name)
         try:
-            writer = FileWriter(server.files, path, mode=0o600)
+            writer = FileWriter(server.files, path, AUTOSYNC_BYTES, 0o600)
             try:
-                for unit in units:
-                    writer.write(b"".join(map(encode_request, _list_requests(unit))))
+                for at in range(0, len(units), UNITS_PER_TURN):
+                    requests = chain(*map(_list_requests, units[at : at + UNITS_PER_TURN]))
+                    writer.write(b"".join(map(encode_request, requests)))
+                    await trio.lowlevel.checkpoint()
                 writer.finish()
-            except OSError:
+            except BaseException:
                 writer.abandon()
                 raise
             server.files.sync_folder(self._aof.directory.parent)
@@ -166,13 +175,15 @@ async def _replay(log: LogFiles, trace: Trace, scratch: ScratchEngine, keys: set
         command = engine.table.find_logged(argv)
         return type(command) is Command and (
             command.name in GLOBAL_COMMANDS
-            or any(argv[at] in keys for at in command.key_positions(argv))
+            or any(
+                argv[at] in keys and "RO" not in flags
+                for at, flags in command.keys_with_flags(argv)
+            )
         )
 
     def run(unit: LogUnit) -> None:
-        if (unit.is_global or not keys.isdisjoint(unit.written)) and (
-            (unit.file, unit.end) not in void
-        ):
+        is_wanted = unit.is_global or any(name in keys for _, name in unit.keys)
+        if is_wanted and (unit.file, unit.end) not in void:
             replay.select(unit.db)
             for argv in unit.commands:
                 if argv[0].upper() == b"SELECT":

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import traceback
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
@@ -76,10 +77,11 @@ class RecoverySteps(TaskComponent):
         if step == messages.RESTORE:
             return self._begin(lambda: self._restore(rollback))
         if step == messages.SET_ASIDE and FILE_NAME.fullmatch(words[1]):
-            try:
-                return rollback.set_aside(words[1].decode())
-            except CannotRollBack as error:
-                return str(error).encode()
+
+            async def set_aside() -> bytes:
+                return b"%d" % await rollback.set_aside(words[1].decode())
+
+            return self._begin(set_aside)
         if step == messages.PREPARE:
             if not self.end(
                 words[0], transactions.PREPARE, [int(words[1])], [], words[2], words[3]
@@ -90,6 +92,8 @@ class RecoverySteps(TaskComponent):
         raise ValueError(f"the step {step!r} is unknown")
 
     def _report_status(self) -> Reply:
+        if self._participant.dependencies.gaps and not self.may_write():
+            raise ReplyError(NO_WRITES)  # otherwise each attempt would lock the others in vain
         offset = self._cluster.sync.written()
         # A shard that promises no durability is not waited for.
         is_durable = self._aof.state == ON and self._aof.writer.policy != NEVER
@@ -137,6 +141,9 @@ class RecoverySteps(TaskComponent):
                     self._result = [b"", await work()]
                 except CannotRollBack as error:
                     self._result = [str(error).encode(), b""]
+                except Exception:  # the log may have anything, and the shard must serve again
+                    self._server.log.unexpected_error("a rollback", traceback.format_exc())
+                    self._result = [b"a master has logged an unexpected error", b""]
             if self._work is scope:
                 self._work = None
 

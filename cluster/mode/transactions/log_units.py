@@ -12,12 +12,15 @@ from sentrio.cluster.mode.completion_log import COMPLETIONS
 from sentrio.cluster.mode.transactions.workspace import LOG_NAME
 from sentrio.node.engine.command import MODULE, WRITE, Command
 from sentrio.node.engine.engine import Engine
+from sentrio.node.keyspace.keyspace import STAGED_PREFIX
 from sentrio.node.persistence.aof_parser import AofParser
 from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES, take_requests
 
 GLOBAL_COMMANDS: Final = (b"flushall", b"flushdb", b"swapdb")
 # What these do to one key does not depend on their other keys.
 INDEPENDENT_COMMANDS: Final = (b"del", b"unlink", b"mset")
+UNNAMED_KEYS: Final = STAGED_PREFIX + b"*"
+"""A source that stands for the keys which SORT finds by a pattern."""
 ENTRY_PREFIX: Final = LOG_NAME + b":"
 REQUESTS_PREFIX: Final = b"%b:%b " % (COMPLETIONS, REQUESTS)
 UNCOUNTED_COMMANDS: Final = (b"select", b"publish", b"spublish")
@@ -128,8 +131,23 @@ class UnitParser:
                 written = [argv[at] for at, flags in named if "RO" not in flags]
                 for key in written:
                     self._sources.setdefault(key, set()).update(keys)
-            unit.keys += keys
-            unit.written += written
+            if name == b"sort" and any(b"*" in word for word in argv[2:]):
+                for key in written:
+                    self._sources.setdefault(key, set()).add(UNNAMED_KEYS)
+            # The name of a temporary key is used again and again, by unrelated transactions.
+            written = [key for key in written if not key.startswith(STAGED_PREFIX)]
+            for db in _list_databases(self._db, name, argv):
+                unit.keys += [(db, key) for key in keys]
+                unit.written += [(db, key) for key in written]
+
+
+def _list_databases(db: int, name: bytes, argv: list[bytes]) -> list[int]:
+    """Return the databases in which a command uses its keys."""
+    if name == b"move":
+        return [db, int(argv[2])]
+    if name == b"copy":
+        return [db, *[int(argv[at + 1]) for at in range(3, len(argv)) if argv[at].upper() == b"DB"]]
+    return [db]
 
 
 def _find_requests(commands: list[tuple[Command, list[bytes], int]]) -> list[int]:
