@@ -7,6 +7,7 @@ the bus, replication and the keys of a slot, and has its state saved (:mod:`.sav
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -176,7 +177,13 @@ class ClusterMode(Component, ClusterDriver):
         name = self._config.text("cluster-config-file")
         random = self.engine.keyspace.random
         try:
-            content = self.file.open()
+            state = self._read_state()
+        except Corrupt as error:
+            self._log.warning(
+                f"Unrecoverable error: corrupted cluster config file {name}: {error}. Nothing "
+                "was changed; restore it from a backup, or remove it to start as a new node."
+            )
+            raise ConfigFileError("The cluster configuration file is corrupt") from None
         except Locked:
             self._log.warning(
                 f"Sorry, the cluster configuration file {name} is already used by a different "
@@ -187,15 +194,7 @@ class ClusterMode(Component, ClusterDriver):
         except OSError as error:
             self._log.warning(f"Can't open {name} in order to acquire a lock: {explain(error)}")
             raise ConfigFileError("The cluster configuration file can't be opened") from None
-        if content:
-            try:
-                state = parse_state(content, self.now())
-            except Corrupt as error:
-                self._log.warning(
-                    f"Unrecoverable error: corrupted cluster config file {name}: {error}. Nothing "
-                    "was changed; restore it from a backup, or remove it to start as a new node."
-                )
-                raise ConfigFileError("The cluster configuration file is corrupt") from None
+        if state is not None:
             self._log.notice(f"Node configuration loaded, I'm {state.myself.name}")
             for node in state.masters():
                 if not node.shard:  # the file of a 7.0 node
@@ -212,6 +211,26 @@ class ClusterMode(Component, ClusterDriver):
             self._log.warning(f"Fatal: can't update cluster config file {name}: {explain(error)}")
             raise ConfigFileError("The cluster configuration file can't be written") from None
         return state
+
+    def _read_state(self) -> State | None:
+        """Return the state in the file or in its copy, or None for a new node.
+
+        Raises Corrupt, Locked and OSError.
+        """
+        restore = partial(self.file.restore_copy, now=self._clock.wall(), warn=self._log.warning)
+        try:
+            content = self.file.open()
+            if content:
+                return parse_state(content, self.now())
+        except Corrupt as error:
+            content = restore(str(error))
+            if not content:
+                raise
+        else:
+            # Whoever resets a node, or copies its folder, leaves out the state file as well.
+            is_lost = self._server.files.length(self._config.path("sync-state-file")) is not None
+            content = restore("it is missing or empty") if is_lost else b""
+        return parse_state(content, self.now()) if content else None
 
     def settle(self) -> None:
         """Run the machine's pending decisions, and schedule a save if its state has changed."""

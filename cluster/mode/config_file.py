@@ -5,6 +5,10 @@ currentEpoch N lastVoteEpoch N``. What nodes announce to clients follows there, 
 ADDRESSES``: other servers skip variables that they do not know, but refuse a node's line with an
 unknown field. Valkey has it in such fields, which are also understood here.
 
+The first line, ``vars checksum N``, protects the rest. While the sentinels' catalog describes the
+cluster, an outdated version of the file is enough to start with. Such a node keeps a second one,
+``<file>.copy``, in case the file is damaged or lost.
+
 A running node keeps the file locked, so that no other node uses it. A new version of the file is
 locked before it is renamed into place.
 """
@@ -40,9 +44,11 @@ from sentrio.node.client.topology import NodeLine, parse_line, parse_number
 from sentrio.node.protocol.client_addresses import parse_addresses
 from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.slots import find_ranges, parse_range
-from sentrio.node.system.files import Files
+from sentrio.node.system.checksums import ChecksumError, Seal
+from sentrio.node.system.files import Files, explain
 from sentrio.node.system.log import once_per_text
-from sentrio.node.system.replacement import Replacement, restore_file
+from sentrio.node.system.replacement import Replacement, read_file, replace_file, restore_file
+from sentrio.node.system.set_aside import set_aside
 
 FLAGS: Final = {
     "myself": MYSELF,
@@ -70,6 +76,8 @@ VALKEY_FIELDS: Final = {
     "client-tcp-port": "port",
     "client-tls-port": "tls-port",
 }
+
+SEAL: Final = Seal(b"vars checksum ", b"\n")
 
 JOURNAL_RECORD_BYTES: Final = 1 << 20  # reserved for each of the two journal records
 MAX_JOURNAL_CONTENT_BYTES: Final = JOURNAL_RECORD_BYTES - 100  # leaves room for the first line
@@ -282,6 +290,7 @@ class ClusterConfigFile:
         self._saved = 0  # version of the file's content; 0: from an earlier run
         self._base = 0  # the checksum of that content
         self._journal_path = f"{self.path}.notes"
+        self._copy_path = f"{self.path}.copy"
         self._journal_fd = -1  # -1: there is no journal
         self._journaled = 0  # version of the last journal record
         self._journal_content = b""  # that content
@@ -298,14 +307,35 @@ class ClusterConfigFile:
         return max(self._saved, self._journaled)
 
     def open(self) -> bytes:
-        """Create the file if necessary, lock it and read it. Raises Locked and OSError."""
+        """Create the file if necessary, lock it and read it. Raises Locked, Corrupt and OSError."""
         try:
             self._descriptor = self._files.open_locked(self.path)
         except BlockingIOError:
             raise Locked from None
-        content = restore_file(self.path, self._files, self._warn)
+        try:
+            content = SEAL.check(restore_file(self.path, self._files, self._warn))
+        except ChecksumError as error:
+            raise Corrupt(f"{error}. After editing it by hand, delete its first line") from None
         self._base = _checksum(content)
         return self._read_journal() or content
+
+    def restore_copy(self, fault: str, now: float, warn: Callable[[str], None]) -> bytes:
+        """Replace the open file by its copy, and return the content, or b"" if there is none.
+
+        ``fault`` says what is wrong with the file, and ``now`` is in Unix seconds. Raises OSError.
+        """
+        try:
+            found = read_file(self._copy_path, self._files)
+            content = SEAL.check(found)
+        except (OSError, ChecksumError):
+            return b""
+        if not SEAL.is_on(found):
+            return b""
+        warn(f"{self.path} is damaged: {fault}. Its copy {self._copy_path} is used instead.")
+        if self._files.length(self.path):
+            set_aside(self.path, self._files, now, warn)
+        self.save(content, 1)
+        return content
 
     def save(self, content: bytes, number: int, flush: bool = True) -> None:
         """Write version ``number``, unless a newer one has been written. Raises OSError.
@@ -324,7 +354,7 @@ class ClusterConfigFile:
         await self._files.run_in_thread(partial(self.save, content), number)
 
     def _write(self, content: bytes, number: int) -> None:
-        replacement = Replacement(self.path, content, self._files)
+        replacement = Replacement(self.path, SEAL.add(content), self._files)
         try:
             if replacement.descriptor >= 0:
                 self._files.lock(replacement.descriptor)
@@ -343,6 +373,18 @@ class ClusterConfigFile:
             replacement.close()
         # Even if another thread has installed newer content: it may not have synced the folder yet.
         replacement.sync_folder()
+        self._update_copy(content)
+
+    def _update_copy(self, content: bytes) -> None:
+        """Write the copy if the content names a catalog, and else remove it."""
+        try:
+            if f" {CATALOG_VAR} ".encode() in content.rpartition(b"\nvars ")[2]:
+                replace_file(self._copy_path, SEAL.add(content), files=self._files)
+            elif self._files.length(self._copy_path) is not None:
+                self._files.remove(self._copy_path)
+        except OSError as error:
+            if self._warn is not None:
+                self._warn(f"Can't write {self._copy_path}: {explain(error)}")
 
     # The journal.
 

@@ -115,6 +115,12 @@ APPEND_ONLY_FILE: Final[list[Directive]] = [
         "If the append-only file ends in the middle of a command, truncate it there instead of "
         "refusing to start.",
     ),
+    Bool(
+        "accept-damaged-files",
+        False,
+        "If a data file is damaged, set it aside and start with the data before the damage. Give "
+        "this on the command line, for one start.",
+    ),
     Bool("aof-use-rdb-preamble", True, "Write the base of the append-only file as a snapshot."),
     Bool("aof-timestamp-enabled", False, "Write timestamps to the append-only file."),
     Bool(

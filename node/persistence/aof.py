@@ -43,6 +43,7 @@ from sentrio.node.persistence.aof_position import ReplicationPosition
 from sentrio.node.persistence.aof_rewriter import write_base
 from sentrio.node.persistence.aof_writer import ALWAYS, POLICIES, SECOND_NS, AofWriter
 from sentrio.node.persistence.child import KIND_REWRITE, ChildExit, ForkChild
+from sentrio.node.persistence.damage import DamagedFile
 from sentrio.node.persistence.loading import Loading
 from sentrio.node.persistence.misconf import reject_writes
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
@@ -50,6 +51,7 @@ from sentrio.node.server.barriers import BARRIER_AOF, BARRIER_DEBUG_SLEEP
 from sentrio.node.server.server import LoadFailed, ShutdownRequest, ShutdownTooEarly
 from sentrio.node.services.diagnostics.debugging import leading_integer
 from sentrio.node.system.files import explain
+from sentrio.node.system.set_aside import set_aside
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -101,7 +103,7 @@ class AppendOnlyFile(Component):
         self._loading = loading
         self._name = self._config.text("appendfilename")
         self.directory = AofDirectory(
-            server.files, server.log, self._name, self._config.text("appenddirname")
+            server.files, server.clock, server.log, self._name, self._config.text("appenddirname")
         )
         # OFF, ON or WAIT_REWRITE.
         self.state = OFF
@@ -119,6 +121,9 @@ class AppendOnlyFile(Component):
             on_change=self._guard_writes,
             on_recovery=self.schedule,
         )
+        self._open_path = ""  # of the writer's file, under the name that the manifest has
+        self.writer.on_progress.append(self._record_length)
+        self.was_missing = False  # the log is enabled, and there was none to load at start
         self.engine.command_log.file_buffers.append(lambda: self.writer.buffered)
         # Called with the replication ID and offset of the log that was loaded at start, if it
         # names them.
@@ -165,7 +170,15 @@ class AppendOnlyFile(Component):
         return (GROUP,)
 
     async def run(self) -> None:
-        await self.writer.run_worker()
+        try:
+            await self.writer.run_worker()
+        finally:
+            self.directory.lengths.close()
+
+    def _record_length(self, is_final: bool = False) -> None:
+        if self.state == ON and self.writer.is_open:
+            length = self.writer.durable_length
+            self.directory.lengths.note(self._open_path, length, is_final=is_final)
 
     @property
     def durable_offset(self) -> int:
@@ -200,32 +213,50 @@ class AppendOnlyFile(Component):
     async def load(self) -> bool:
         """Load the log at start and open it for appending; return False if it is disabled.
 
-        A manifest that cannot be parsed aborts startup in either case. Raises LoadFailed.
+        A damaged log is replaced by a new one with the data before the damage, if the server may
+        start with those. A manifest that cannot be parsed aborts startup even if the log is
+        disabled. Raises LoadFailed.
         """
         directory = self.directory
         directory.set_parent(self._config.text("dir"))
-        directory.read()
-        if not self._config.boolean("appendonly"):
-            return False
+        is_enabled = self._config.boolean("appendonly")
+        damaged: list[str] = []
+        try:
+            directory.read()
+            if not is_enabled:
+                return False
+            await self._replay()
+        except DamagedFile as damage:
+            if not is_enabled:
+                self._log.warning(f"{damage} Remove {directory.path} if it is no longer needed.")
+                raise
+            if not self._loading.admit_damage(damage):
+                raise
+            damaged = directory.abandon()
+        self._open_at_start()
+        for path in damaged:
+            set_aside(path, self._files, self._clock.wall(), self._log.warning)
+        return True
+
+    async def _replay(self) -> None:
+        """Load the files that the manifest lists. Raises DamagedFile and LoadFailed."""
+        directory = self.directory
         started = self._clock.monotonic_ns()
         directory.upgrade_single_file()
         manifest = directory.manifest
-        if not manifest.is_empty:
-            loader = AofLoader(
-                self.engine, self._loading, self._files, self._log, directory.path, self._name
-            )
-            sizes = loader.measure(manifest)
-            if any(sizes.values()):
-                truncate = self._config.boolean("aof-load-truncated")
-                await loader.load(manifest, sizes, truncate)
-                if loader.position is not None:
-                    for notify in self.on_position:
-                        notify(*loader.position)
-                self.base_size = sizes[manifest.base.name] if manifest.base is not None else 0
-            taken = (self._clock.monotonic_ns() - started) / 1e9
-            self._log.notice(f"DB loaded from append only file: {taken:.3f} seconds")
-        self._open_at_start()
-        return True
+        if manifest.is_empty:
+            self.was_missing = True
+            return
+        loader = AofLoader(self.engine, self._loading, self._files, self._log, directory)
+        try:
+            await loader.load(self._config.boolean("aof-load-truncated"))
+        finally:
+            if loader.position is not None:
+                for notify in self.on_position:
+                    notify(*loader.position)
+        self.base_size = directory.file_size(manifest.base.name) if manifest.base else 0
+        taken = (self._clock.monotonic_ns() - started) / 1e9
+        self._log.notice(f"DB loaded from append only file: {taken:.3f} seconds")
 
     def _open_at_start(self) -> None:
         """Open the last incremental file, or create a new log. Raises LoadFailed."""
@@ -256,7 +287,10 @@ class AppendOnlyFile(Component):
         log.notice(f"{'Opening' if existed else 'Creating'} AOF incr file {name} on server start")
         self.writer.size = sum(directory.file_size(file.name) for file in manifest.files)
         self.writer.open(descriptor, offset)
+        self._open_path = directory.path_of(name)
         self.state = ON
+        if offset:
+            self.writer.sync_now()  # the previous process may not have done that
         self._attach()
         self._remove_history()
 
@@ -364,6 +398,7 @@ class AppendOnlyFile(Component):
                 files.close(descriptor)
                 return False
         self.writer.open(descriptor, 0)
+        self._open_path = self.directory.path_of(name)
         if manifest is not None and self._config.boolean("sync-replication"):
             # The new base will lack the position, by which members are compared after a crash.
             self.writer.annotate()
@@ -464,6 +499,7 @@ class AppendOnlyFile(Component):
                 )
                 self.directory.remove(self.directory.path_of(base.name))
                 return False
+            self._open_path = self.directory.path_of(moved)
             log.notice(f"Successfully renamed the temporary AOF incr file {temporary} into {moved}")
         else:
             manifest.retire_incremental(keep_last=self.state == ON)
@@ -534,6 +570,7 @@ class AppendOnlyFile(Component):
         self.writer.flush(force=True)
         self._detach()
         self.writer.close()
+        self.directory.lengths.close()
         if waiting:
             self.directory.remove(self.directory.path_of(temporary_incremental_name(self._name)))
         self.scheduled = False
@@ -566,16 +603,15 @@ class AppendOnlyFile(Component):
             if self.state == OFF:
                 directory.set_parent(self._config.text("dir"))
                 directory.read()
-            manifest = directory.manifest
-            if manifest.is_empty:
+            if directory.manifest.is_empty:
                 self._log.warning(f"DEBUG LOADAOF finds no AOF in {directory.path}.")
                 raise LoadFailed
-            loader = AofLoader(
-                self.engine, self._loading, self._files, self._log, directory.path, self._name
-            )
-            sizes = loader.measure(manifest)
-            self._loading.replace_blocking(loader.load(manifest, sizes, truncate=False))
-        except LoadFailed:
+            loader = AofLoader(self.engine, self._loading, self._files, self._log, directory)
+            loader.check_presence()
+            self._loading.replace_blocking(loader.load(truncate=False))
+        except LoadFailed as error:
+            if isinstance(error, DamagedFile):
+                self._log.warning(str(error))
             raise ReplyError(LOAD_FAILED) from None
         self._log.warning("Append Only File loaded by DEBUG LOADAOF")
         return OK
@@ -675,6 +711,7 @@ class AppendOnlyFile(Component):
             self._kill_child()
         self.writer.annotate()
         self.writer.finish()
+        self._record_length(is_final=True)
 
     # INFO.
 

@@ -1,16 +1,19 @@
 """The directory of the append-only file: the manifest on disk, and the paths of the log's files.
 
-The manifest is replaced in one step, so it lists a complete log at every moment. Log lines follow
-aof.c of Redis 7.2.
+The manifest is replaced in one step, so it lists a complete log at every moment. It has a checksum,
+and a second copy (:mod:`.aof_lengths`). Log lines follow aof.c of Redis 7.2.
 """
 
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
+import re
 from collections.abc import Callable
 from typing import Final
 
+from sentrio.node.persistence.aof_lengths import SyncedLengths
 from sentrio.node.persistence.aof_manifest import (
     Manifest,
     ManifestError,
@@ -18,25 +21,44 @@ from sentrio.node.persistence.aof_manifest import (
     manifest_name,
     parse_manifest,
 )
+from sentrio.node.persistence.damage import DamagedFile
 from sentrio.node.server.server import LoadFailed
+from sentrio.node.system.checksums import COMMENT_SEAL, ChecksumError
+from sentrio.node.system.clock import Clock
 from sentrio.node.system.files import Files, explain
 from sentrio.node.system.log import Log, once_per_text
 from sentrio.node.system.replacement import Replacement, restore_file
+from sentrio.node.system.set_aside import set_aside
 
 
 class AofDirectory:
     """The directory that holds a log's files and its manifest."""
 
-    __slots__ = ("name", "dirname", "parent", "path", "manifest", "_files", "_log", "_warn")
+    __slots__ = (
+        "name",
+        "dirname",
+        "parent",
+        "path",
+        "manifest",
+        "lengths",
+        "synced",
+        "_files",
+        "_clock",
+        "_log",
+        "_warn",
+    )
 
-    def __init__(self, files: Files, log: Log, name: str, dirname: str) -> None:
+    def __init__(self, files: Files, clock: Clock, log: Log, name: str, dirname: str) -> None:
         self.name: Final = name  # the directive `appendfilename`: prefix of all file names
         self.dirname: Final = dirname  # the directive `appenddirname`
         self.parent = ""  # the directive `dir`, which contains the log's directory
         self.path = ""  # the log's directory; set by set_parent(), like `parent`
         # The manifest on disk. Never changed in place: change a copy and persist() it.
         self.manifest = Manifest(name)
+        self.lengths = SyncedLengths(files, log, name)
+        self.synced: dict[str, int] = {}  # the files' least lengths that read() has found, by name
         self._files = files
+        self._clock = clock
         self._log = log
         self._warn = once_per_text(log.warning)
 
@@ -76,31 +98,84 @@ class AofDirectory:
     # The manifest.
 
     def read(self) -> None:
-        """Read the manifest, if there is one. Raises LoadFailed after logging the reason."""
+        """Read the manifest or its copy, if there is one.
+
+        Raises DamagedFile, or LoadFailed after logging the reason.
+        """
         self.manifest = Manifest(self.name)
         path = self.path_of(manifest_name(self.name))
         log = self._log
+        copy, self.synced = self.lengths.read(self.path)
         try:
-            content = restore_file(path, self._files, log.warning)
+            found = restore_file(path, self._files, log.warning)
+            self.manifest = parse_manifest(COMMENT_SEAL.check(found), self.name)
         except FileNotFoundError:
-            return
+            fault = "The file is missing"
+            if not any(self.file_size(name) for name in self._list_files(copy, with_first_base=False)):
+                return
         except OSError as error:
+            fault = str(error.strerror)
             log.warning(
                 f"Fatal error: can't open the AOF manifest file {manifest_name(self.name)} "
-                f"for reading: {error.strerror}"
+                f"for reading: {fault}"
             )
-            raise LoadFailed from None
-        try:
-            self.manifest = parse_manifest(content, self.name)
+            if error.errno != errno.EIO:
+                raise LoadFailed from None
+        except ChecksumError as error:
+            fault = str(error).capitalize()
         except ManifestError as error:
-            log.warning("\n*** FATAL AOF MANIFEST FILE ERROR ***\n")
-            if error.number:
-                log.warning(f"Reading the manifest file {path}, at line {error.number}\n")
-                log.warning(f">>> '{error.line}'\n")
-            else:
-                log.warning(f"Reading the manifest file {path}\n")
-            log.warning(f"{error.reason}\n")
-            raise LoadFailed from None
+            fault = error.reason
+            if copy is None:
+                self._log_manifest_error(path, error)
+        else:
+            if not COMMENT_SEAL.is_on(found):
+                self.synced = {}  # another server, or a person, has changed the log
+            return
+        if copy is None:
+            raise DamagedFile(path, 0, fault)
+        log.warning(
+            f"{path} is damaged: {fault}. Its copy is used instead. To edit the file by hand, "
+            "delete the line with the checksum."
+        )
+        set_aside(path, self._files, self._clock.wall(), log.warning)
+        self.manifest = copy
+
+    def _log_manifest_error(self, path: str, error: ManifestError) -> None:
+        log = self._log
+        log.warning("\n*** FATAL AOF MANIFEST FILE ERROR ***\n")
+        if error.number:
+            log.warning(f"Reading the manifest file {path}, at line {error.number}\n")
+            log.warning(f">>> '{error.line}'\n")
+        else:
+            log.warning(f"Reading the manifest file {path}\n")
+        log.warning(f"{error.reason}\n")
+
+    def _list_files(self, manifest: Manifest | None, *, with_first_base: bool) -> dict[str, int]:
+        """Return the sequence numbers of a manifest's files and of all others like them, by name.
+
+        The first base is written before any manifest, so on its own it is no sign of a lost one.
+        """
+        found = {file.name: file.sequence for file in manifest.files} if manifest else {}
+        pattern = re.compile(rf"{re.escape(self.name)}\.([0-9]+)\.(base|incr)\.(rdb|aof)")
+        with contextlib.suppress(OSError):
+            for name in sorted(self._files.list_folder(self.path)):
+                parts = pattern.fullmatch(name)
+                if parts is not None and (with_first_base or parts.group(1, 2) != ("1", "base")):
+                    found[name] = int(parts[1])
+        return found
+
+    def abandon(self) -> list[str]:
+        """Begin an empty manifest, whose files get new names. Return the damaged log's paths.
+
+        The caller sets those aside once the new manifest is on disk.
+        """
+        if self.manifest.is_empty:
+            path = self.path_of(manifest_name(self.name))
+            set_aside(path, self._files, self._clock.wall(), self._log.warning)
+        old = self._list_files(self.manifest, with_first_base=True)
+        self.manifest = manifest = Manifest(self.name)
+        manifest.base_sequence = manifest.incremental_sequence = max(old.values(), default=0)
+        return [self.path_of(name) for name in old]
 
     def persist(self, manifest: Manifest) -> bool:
         """Replace the manifest on disk; return False, and log why, if that failed.
@@ -108,7 +183,7 @@ class AofDirectory:
         If only the sync of the directory failed, :attr:`manifest` is the new one nevertheless.
         """
         path = self.path_of(manifest_name(self.name))
-        content = format_manifest(manifest)
+        content = COMMENT_SEAL.add(format_manifest(manifest))
         replacement = Replacement(path, content, self._files)
         try:
             replacement.install(self._warn)
@@ -125,6 +200,7 @@ class AofDirectory:
         except OSError as error:
             self._log.warning(f"Fail to fsync AOF directory {self.path}: {error.strerror}.")
             return False
+        self.lengths.write(self.path, manifest)
         return True
 
     def remove_history(self, remove: Callable[[str], None]) -> None:

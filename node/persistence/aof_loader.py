@@ -1,8 +1,9 @@
 """Loads an append-only file: its base, which may be a snapshot, then the incremental files.
 
 Files are read in small chunks, between which other tasks run. Only the last file may end inside a
-command or transaction, and only with ``aof-load-truncated``: the incomplete end is then truncated,
-so that new changes can be appended. Any other damage aborts the start and leaves the files
+batch, command or transaction, only after what is known to have been synced, and only with
+``aof-load-truncated``: this *torn tail* is then truncated, so that new changes can be appended.
+Anything else is damage. Loading then stops before the damaged batch, and leaves the files
 unchanged.
 
 Rules and log lines follow ``loadAppendOnlyFiles`` and ``loadSingleAppendOnlyFile`` (aof.c) of
@@ -11,18 +12,20 @@ Redis.
 
 from __future__ import annotations
 
-import os
+import errno
 from typing import TYPE_CHECKING, Final
 
 import trio
 
 from sentrio.node.persistence.aof_checksums import AofFormatError
-from sentrio.node.persistence.aof_manifest import Manifest, manifest_name
+from sentrio.node.persistence.aof_directory import AofDirectory
+from sentrio.node.persistence.aof_manifest import manifest_name
 from sentrio.node.persistence.aof_parser import AofParser
 from sentrio.node.persistence.aof_replay import AofReplay, ReplayError
+from sentrio.node.persistence.damage import DamagedFile, has_zero_tail, measure_cut_batch
 from sentrio.node.persistence.dataset import DatasetError
 from sentrio.node.persistence.loading import READ_CHUNK_BYTES, Loading, check_end
-from sentrio.node.rdb.format import MAGIC, RdbError
+from sentrio.node.rdb.format import MAGIC, VALKEY_MAGIC, RdbError
 from sentrio.node.server.server import LoadFailed
 from sentrio.node.system.files import Files
 from sentrio.node.system.log import Log
@@ -35,98 +38,104 @@ _KINDS: Final = ("incr", "base")
 
 
 class AofLoader:
-    """Loads the log in ``directory``; ``name`` is the directive `appendfilename`."""
+    """Loads the log that the manifest of ``directory`` lists."""
 
     def __init__(
-        self, engine: Engine, loading: Loading, files: Files, log: Log, directory: str, name: str
+        self, engine: Engine, loading: Loading, files: Files, log: Log, directory: AofDirectory
     ) -> None:
         self._engine = engine
         self._loading = loading
         self._files = files
         self._log = log
         self._directory = directory
-        self._name = name
+        self._path = directory.path_of
         # The command that repairs the log, for error messages.
-        self._repair_command = (
-            f"redis-check-aof --fix {os.path.join(directory, manifest_name(name))}"  # noqa: PTH118
-        )
+        self._repair_command = f"redis-check-aof --fix {self._path(manifest_name(directory.name))}"
         # The replication ID, the offset and the number of the master's commands that had failed, at
         # the end of what has been loaded; None: unknown.
         self.position: tuple[bytes, int, int] | None = None
         self._loaded_bytes = 0  # bytes of the files that have been loaded completely
+        # Each file's size in bytes, by name; None: it is missing.
+        self._sizes = {file.name: self._measure(file.name) for file in directory.manifest.files}
 
-    def measure(self, manifest: Manifest) -> dict[str, int]:
-        """Return each file's size in bytes, by name. Raises LoadFailed if a file is missing."""
-        sizes: dict[str, int] = {}
-        for file in manifest.files:
-            try:
-                size = self._files.length(self._path(file.name))
-            except OSError as error:
-                self._log.warning(
-                    f"Unable to obtain the AOF file {file.name} length. stat: {error.strerror}"
-                )
-                raise LoadFailed from None
+    def _measure(self, name: str) -> int | None:
+        try:
+            return self._files.length(self._path(name))
+        except OSError as error:
+            self._log.warning(
+                f"Unable to obtain the AOF file {name} length. stat: {error.strerror}"
+            )
+            raise LoadFailed from None
+
+    def check_presence(self) -> None:
+        """Raise DamagedFile if a file is missing."""
+        for name, size in self._sizes.items():
             if size is None:
-                self._log.warning(
-                    f"Fatal error: the AOF file {file.name}, which the manifest in "
-                    f"{self._directory} lists, doesn't exist"
-                )
-                raise LoadFailed
-            sizes[file.name] = size
-        return sizes
+                raise self._describe_absence(name)
 
-    async def load(self, manifest: Manifest, sizes: dict[str, int], truncate: bool) -> None:
-        """Load all files; ``truncate`` allows an incomplete end of the last one.
+    def _describe_absence(self, name: str) -> DamagedFile:
+        return self._describe_damage(name, 0, "The manifest lists it, but it doesn't exist")
 
-        Raises LoadFailed after logging the reason.
+    def _describe_damage(self, name: str, offset: int, reason: str, valid: int = 0) -> DamagedFile:
+        """Return damage at ``offset`` in a file, of which ``valid`` bytes have been loaded."""
+        synced = self._directory.synced
+        total = sum(max(size or 0, synced.get(each, 0)) for each, size in self._sizes.items())
+        loaded = self._loaded_bytes + valid
+        is_first = name == next(iter(self._sizes))
+        lost = None if is_first and not valid else total - loaded
+        return DamagedFile(self._path(name), offset, reason, lost)
+
+    async def load(self, truncate: bool) -> None:
+        """Load all files; ``truncate`` allows a torn tail in the last one.
+
+        Raises DamagedFile, or LoadFailed after logging the reason.
         """
-        self._loading.begin(sum(sizes.values()))
+        self._loading.begin(sum(size or 0 for size in self._sizes.values()))
         clock = self._engine.clock
         replay = AofReplay(self._engine)
+        manifest = self._directory.manifest
         files = manifest.files
         try:
             for file in files:
                 started = clock.monotonic_ns()
-                last = file is files[-1]
-                if sizes[file.name]:
-                    await self._load_file(file.name, replay, truncate=truncate and last, last=last)
-                self._loaded_bytes += sizes[file.name]
+                size = self._sizes[file.name]
+                if size is None:
+                    raise self._describe_absence(file.name)
+                if not size:
+                    self._check_length(file.name, 0)
+                    continue
+                await self._load_file(file.name, replay, truncate=truncate, last=file is files[-1])
+                self._loaded_bytes += size
                 kind = _KINDS[file is manifest.base]
                 taken = (clock.monotonic_ns() - started) / 1e9
-                if sizes[file.name]:
-                    self._log.notice(f"DB loaded from {kind} file {file.name}: {taken:.3f} seconds")
+                self._log.notice(f"DB loaded from {kind} file {file.name}: {taken:.3f} seconds")
         finally:
             replay.close()
 
-    def _path(self, name: str) -> str:
-        return os.path.join(self._directory, name)  # noqa: PTH118
+    def _check_length(self, name: str, valid: int) -> None:
+        """Raise DamagedFile if more than ``valid`` bytes of a file are known to have been synced."""
+        synced = self._directory.synced.get(name, 0)
+        if valid < synced:
+            reason = f"Its data end there, but {synced} bytes had been synced"
+            raise self._describe_damage(name, valid, reason, valid)
 
     async def _load_file(self, name: str, replay: AofReplay, *, truncate: bool, last: bool) -> None:
         log = self._log
-        files = self._files
         path = self._path(name)
+        total = self._sizes[name] or 0
+        replay.begin(0)
         try:
-            descriptor = files.open(path)
-        except OSError as error:
-            log.warning(
-                f"Fatal error: can't open the append log file {name} for reading: {error.strerror}"
-            )
-            raise LoadFailed from None
-        try:
-            total = files.size_of(descriptor)
-            data = files.read(descriptor, READ_CHUNK_BYTES)
-            offset = 0
-            if data.startswith(MAGIC):
-                data, offset = await self._load_snapshot(name, descriptor, data)
-            parser = AofParser(total, offset, verify=True)
-            await self._load_commands(descriptor, parser, data, replay)
-        except AofFormatError as error:
-            log.warning(
-                f"Bad file format reading the append only file {name} at offset {error.offset}: "
-                f"{error.reason}"
-            )
-            log.warning(f"Make a backup of your AOF file, then use {self._repair_command}")
-            raise LoadFailed from None
+            parsed, fault = await self._read_file(name, replay)
+            if parsed < total and self._resume_cut_batch(name, parsed, total):
+                parsed, fault = await self._read_file(name, replay, parsed)
+            if fault is not None and not (last and has_zero_tail(self._files, path, parsed)):
+                log.warning(
+                    f"Bad file format reading the append only file {name} at offset "
+                    f"{fault.offset}: {fault.reason}"
+                )
+                if not self._directory.synced:
+                    log.warning(f"Make a backup of your AOF file, then use {self._repair_command}")
+                raise self._describe_damage(name, fault.offset, fault.reason, replay.valid_up_to)
         except ReplayError as error:
             log.warning(
                 f"{error.reason} reading the append only file {name}, before offset {error.offset}"
@@ -138,14 +147,77 @@ class AofLoader:
             log.warning(
                 f"Unrecoverable error reading the append only file {name}: {error.strerror}"
             )
+            if error.errno != errno.EIO:
+                raise LoadFailed from None
+            valid = replay.valid_up_to
+            raise self._describe_damage(name, valid, str(error.strerror), valid) from None
+        self._check_length(name, replay.valid_up_to)
+        if replay.valid_up_to < total:
+            self._truncate_tail(name, replay, total, truncate=truncate and last, last=last)
+
+    async def _read_file(
+        self, name: str, replay: AofReplay, offset: int = 0
+    ) -> tuple[int, AofFormatError | None]:
+        """Execute a file from ``offset`` on, as far as it is valid.
+
+        Return the offset at which parsing has stopped, and the error there, if any. Raises
+        DamagedFile, LoadFailed, ReplayError and OSError.
+        """
+        files = self._files
+        try:
+            descriptor = files.open(self._path(name))
+        except OSError as error:
+            self._log.warning(
+                f"Fatal error: can't open the append log file {name} for reading: {error.strerror}"
+            )
             raise LoadFailed from None
+        fault: AofFormatError | None = None
+        try:
+            for at in range(0, offset, READ_CHUNK_BYTES):
+                files.read(descriptor, min(READ_CHUNK_BYTES, offset - at))
+            data = files.read(descriptor, READ_CHUNK_BYTES)
+            skipped = offset  # bytes that `position` includes already
+            if data.startswith((MAGIC, VALKEY_MAGIC)):
+                data, offset = await self._load_snapshot(name, descriptor, data)
+            parser = AofParser(files.size_of(descriptor), offset, verify=True)
+            try:
+                await self._load_commands(descriptor, parser, data, replay)
+            except AofFormatError as error:
+                fault = error
         finally:
             files.close(descriptor)
-        start = parser.position or self.position
-        if start is not None:
-            self.position = (start[0], start[1] + replay.valid_up_to - parser.comment_bytes, start[2])
-        if replay.valid_up_to < total:
-            self._truncate_tail(name, replay, total, truncate=truncate, last=last)
+        if not replay.in_transaction:
+            replay.valid_up_to = parser.offset
+        if start := parser.position or self.position:
+            loaded = replay.valid_up_to - parser.comment_bytes - (0 if parser.position else skipped)
+            self.position = (start[0], start[1] + loaded, start[2])
+        return parser.offset, fault
+
+    def _resume_cut_batch(self, name: str, offset: int, total: int) -> bool:
+        """Return whether another program has cut the batch at ``offset``, and blank its header.
+
+        The commands that remain have no checksum, so a member of an in-sync set does without them.
+        Raises OSError.
+        """
+        if self._engine.config.boolean("sync-replication"):
+            return False
+        files = self._files
+        size = measure_cut_batch(files, self._path(name), offset, total)
+        if not size:
+            return False
+        synced = self._directory.synced.pop(name, 0)
+        loss = f" {synced - total} bytes that had been synced are lost." if synced > total else ""
+        self._log.warning(
+            f"!!! The AOF {name} was truncated within the batch at offset {offset}, probably by "
+            f"Redis or redis-check-aof. The rest is loaded without a checksum.{loss} !!!"
+        )
+        descriptor = files.edit(self._path(name))
+        try:
+            files.overwrite(descriptor, b"#".ljust(size - 2, b"-"), offset)
+            files.fsync(descriptor)
+        finally:
+            files.close(descriptor)
+        return True
 
     async def _load_snapshot(self, name: str, descriptor: int, data: bytes) -> tuple[bytes, int]:
         """Load the snapshot at the beginning of a file.
@@ -154,7 +226,7 @@ class AofLoader:
         """
         log = self._log
         loading = self._loading
-        old_style = name == self._name
+        old_style = name == self._directory.name
         if old_style:
             log.notice("Reading RDB preamble from AOF file...")
         else:
@@ -170,7 +242,7 @@ class AofLoader:
                 await loading.report_progress(done)
                 data = self._files.read(descriptor, READ_CHUNK_BYTES)
             check_end(reader)
-        except (RdbError, DatasetError) as error:
+        except (RdbError, DatasetError, OSError) as error:
             loading.log_load_error(self._path(name), error)
             if old_style:
                 log.warning(
@@ -178,7 +250,7 @@ class AofLoader:
                 )
             else:
                 log.warning(f"Error reading the RDB base file {name}, AOF loading aborted")
-            raise LoadFailed from None
+            raise loading.diagnose(self._path(name), reader, error) or LoadFailed() from None
         loading.finish_file(reader, inserter)
         if old_style:
             log.notice("Reading the remaining AOF tail...")
@@ -193,7 +265,6 @@ class AofLoader:
         read = self._files.read
         delay = engine.config.integer("key-load-delay") / 1e6
         done = self._loaded_bytes + parser.offset
-        replay.begin(parser.offset)
         if not data:
             data = read(descriptor, READ_CHUNK_BYTES)
         while data and not parser.is_truncated:
@@ -210,15 +281,13 @@ class AofLoader:
             data = read(descriptor, READ_CHUNK_BYTES)
         replay.run(parser.finish(), parser.ends)
         parser.finish()  # raises the error that follows those requests, if any
-        if not replay.in_transaction:
-            replay.valid_up_to = parser.offset
 
     def _truncate_tail(
         self, name: str, replay: AofReplay, total: int, *, truncate: bool, last: bool
     ) -> None:
         """Truncate a file after its last complete command or transaction.
 
-        Raises LoadFailed if that is not allowed.
+        Raises DamagedFile or LoadFailed if that is not allowed.
         """
         log = self._log
         offset = replay.valid_up_to
@@ -233,12 +302,12 @@ class AofLoader:
             if not last:
                 log.warning("Fatal error: the truncated file is not the last file")
                 log.warning(f"Make a backup of your AOF file, then use {self._repair_command}")
-            else:
-                log.warning(
-                    f"You can: 1) Make a backup of your AOF file, then use {self._repair_command}. "
-                    "2) Alternatively you can set the 'aof-load-truncated' configuration option "
-                    "to yes and restart the server."
-                )
+                raise self._describe_damage(name, offset, "It ends within a command", offset)
+            log.warning(
+                f"You can: 1) Make a backup of your AOF file, then use {self._repair_command}. "
+                "2) Alternatively you can set the 'aof-load-truncated' configuration option "
+                "to yes and restart the server."
+            )
             raise LoadFailed
         log.warning(f"!!! Warning: short read while loading the AOF file {name}!!!")
         log.warning(f"!!! Truncating the AOF {name} at offset {offset} !!!")

@@ -95,7 +95,10 @@ def write_base(
                 config.boolean("rdbcompression"),
                 config.boolean("rdbchecksum"),
             )
-            writer.begin(make_aux_fields(keyspace, now, base=True), find_version(keyspace))
+            aux = make_aux_fields(
+                keyspace, now, base=True, has_checksum=config.boolean("rdbchecksum")
+            )
+            writer.begin(aux, find_version(keyspace))
             for library in keyspace.libraries:
                 writer.function(library)
             write_dataset(writer, keyspace, config.text("maxmemory-policy"), on_progress)

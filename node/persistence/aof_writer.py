@@ -221,6 +221,11 @@ class AofWriter:
         return self._durable_offset
 
     @property
+    def durable_length(self) -> int:
+        """How many bytes of the open file are durable."""
+        return max(0, self.offset - self._partial - (self._written - self.durable))
+
+    @property
     def error(self) -> str:
         """Why the server must refuse writes; empty if it need not."""
         return self.write_error or self.sync_error

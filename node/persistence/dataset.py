@@ -9,6 +9,7 @@ from sentrio.node.keyspace.database import EVENT_NEW, ROWS_PER_BATCH
 from sentrio.node.keyspace.key_table import CLOCK_MASK
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.rdb.format import (
+    CHECKSUM_FIELD,
     DEFAULT_VERSION,
     VALKEY_VERSION,
 )
@@ -30,7 +31,9 @@ class DatasetError(Exception):
     """Well-formed records that cannot be inserted into this keyspace; the text says why."""
 
 
-def make_aux_fields(keyspace: Keyspace, now: float, base: bool) -> dict[bytes, bytes]:
+def make_aux_fields(
+    keyspace: Keyspace, now: float, base: bool, has_checksum: bool
+) -> dict[bytes, bytes]:
     """Return the auxiliary fields at the head of a file: version, time, memory used.
 
     ``now`` is in Unix seconds; ``base`` says that the file is the base of an append-only file.
@@ -41,6 +44,7 @@ def make_aux_fields(keyspace: Keyspace, now: float, base: bool) -> dict[bytes, b
         b"ctime": b"%d" % int(now),
         b"used-mem": b"%d" % keyspace.used_memory,
         b"aof-base": b"1" if base else b"0",
+        **({CHECKSUM_FIELD: b"1"} if has_checksum else {}),
         **dump_logged_states(keyspace),
     }
 

@@ -5,12 +5,14 @@ not PING) are executed; all others are answered with LOADING. The file is read i
 and the other tasks run about every millisecond.
 
 A file that cannot be loaded completely aborts the start. The log says where the fault is and how to
-examine the file, which is left unchanged. Behaviour and log lines follow ``loadDataFromDisk`` and
+examine the file, which is left unchanged. The exception is a damaged file whose data another server
+can supply (:meth:`Loading.admit_damage`). Behaviour and log lines follow ``loadDataFromDisk`` and
 ``rdbLoad`` of Redis 7.2.
 """
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -23,12 +25,14 @@ from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import LOADING_DATA, REPLICA_ROLE
 from sentrio.node.keyspace.keyspace import Keyspace
+from sentrio.node.persistence.damage import DamagedFile, is_intact_snapshot
 from sentrio.node.persistence.dataset import DatasetError, RecordInserter
 from sentrio.node.persistence.snapshots import Snapshots
 from sentrio.node.protocol.resp import OK, Error, Reply, ReplyError
 from sentrio.node.rdb.format import RdbError
 from sentrio.node.rdb.reader import RdbReader, Record
 from sentrio.node.server.server import LoadFailed
+from sentrio.node.system.set_aside import set_aside
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -69,6 +73,9 @@ class Loading(Component):
         # Called with the auxiliary fields of any snapshot. If one returns True, its expired keys
         # are loaded, too, and expire afterwards.
         self.expired_key_checks: list[Callable[[dict[bytes, bytes]], bool]] = []
+        # Called with damage that was found at start. One that returns True has made sure that the
+        # node will not pass for a complete copy, even after another restart.
+        self.on_damage: list[Callable[[DamagedFile], bool]] = []
         # Keys of the last snapshot that were skipped as expired, and that were inserted.
         self.expired = 0
         self.loaded = 0
@@ -165,18 +172,53 @@ class Loading(Component):
                 f"Fatal error: can't open the RDB file {path} for reading: {error.strerror}"
             )
             raise self._failure() from None
+        reader, inserter = self.open_reader(on_skip=self._log_expiry)
         try:
             self.begin(self._files.size_of(descriptor))
-            reader, inserter = self.open_reader(on_skip=self._log_expiry)
             await self.read(descriptor, reader, inserter, self.on_header)
         except (RdbError, DatasetError, OSError) as error:
             self.log_load_error(path, error)
-            raise self._failure() from None
+            damage = self.diagnose(self._config.path("dbfilename"), reader, error)
+            if damage is None or not self.admit_damage(damage):
+                raise self._failure() from None
+            set_aside(path, self._files, self._clock.wall(), log.warning)
+            return True
         finally:
             self._files.close(descriptor)
         self.finish_file(reader, inserter)
         taken = (self._clock.monotonic_ns() - started) / 1e9
         log.notice(f"DB loaded from disk: {taken:.3f} seconds")
+        return True
+
+    def diagnose(
+        self, path: str, reader: RdbReader, error: RdbError | DatasetError | OSError
+    ) -> DamagedFile | None:
+        """Return the damage that has kept a snapshot from loading, or None for another cause."""
+        if isinstance(error, OSError):
+            is_unreadable = error.errno == errno.EIO
+            return DamagedFile(path, reader.offset, str(error.strerror)) if is_unreadable else None
+        if is_intact_snapshot(self._files, path):
+            return None
+        if isinstance(error, RdbError):
+            return DamagedFile(path, error.offset, error.message)
+        return DamagedFile(path, reader.offset, str(error))
+
+    def admit_damage(self, damage: DamagedFile) -> bool:
+        """Log damage that was found at start, and return whether the server may start anyway.
+
+        If so, it has the data before the damage, and the caller sets the files aside.
+        """
+        self._log.warning(str(damage))
+        verdicts = [notify(damage) for notify in self.on_damage]
+        if not any(verdicts) and not self._config.boolean("accept-damaged-files"):
+            self._log.warning(
+                "Restore the files from a backup or a replica. To accept the loss instead, start "
+                "once with --accept-damaged-files yes, which sets them aside."
+            )
+            return False
+        if damage.loses_all:
+            keyspace = self.engine.keyspace
+            keyspace.flush(keyspace.databases)
         return True
 
     def _failure(self) -> LoadFailed:

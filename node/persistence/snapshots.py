@@ -317,7 +317,9 @@ class Snapshots(Component):
             config.boolean("rdbchecksum"),
         )
         progress = SaveProgress(self._server, child)
-        aux = make_aux_fields(keyspace, self._clock.wall(), base=False)
+        aux = make_aux_fields(
+            keyspace, self._clock.wall(), base=False, has_checksum=config.boolean("rdbchecksum")
+        )
         # Keys that are being imported are left out, so the snapshot matches no offset.
         between_commands = between_commands and not keyspace.has_hidden_keys
         replication_aux: dict[bytes, bytes] = {}

@@ -23,6 +23,8 @@ VALKEY_MAGIC: Final = b"VALKEY"
 VALKEY_VERSION: Final = 80
 """The version that Valkey 9 writes. Its types up to STREAM_3 are those of Redis."""
 MIN_CHECKSUM_VERSION: Final = 5
+CHECKSUM_FIELD: Final = b"has-checksum"
+"""An auxiliary field. A checksum of 0 in a file with it is damage, and does not mean "none"."""
 
 # Opcodes.
 SLOT_INFO: Final = 244

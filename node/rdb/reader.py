@@ -31,6 +31,7 @@ from sentrio.node.rdb.codec import Codecs, ValueReader
 from sentrio.node.rdb.crc64 import crc64
 from sentrio.node.rdb.format import (
     AUX,
+    CHECKSUM_FIELD,
     DEADLINE_MS,
     DEADLINE_SECONDS,
     END,
@@ -235,11 +236,15 @@ class RdbReader:
                 else:
                     self._add_record(value)
             elif code == END:
-                if self.version >= MIN_CHECKSUM_VERSION:
+                if self._has_checksum():
                     source.advance(8)
                 return True
             else:
                 self._read_opcode(code)
+
+    def _has_checksum(self) -> bool:
+        # Auxiliary fields are newer than checksums, so they reveal a damaged version number.
+        return self.version >= MIN_CHECKSUM_VERSION or bool(self.aux)
 
     def _is_at_record(self) -> bool:
         """Return whether nothing of the next record has been read."""
@@ -314,9 +319,9 @@ class RdbReader:
     def _finish(self) -> list[Record]:
         source = self._input
         at = source.at
-        if self.version >= MIN_CHECKSUM_VERSION:
+        if self._has_checksum():
             expected = int.from_bytes(source.data[at - 8 : at], "little")
-            if self._checksum and expected:
+            if self._checksum and (expected or CHECKSUM_FIELD in self.aux):
                 actual = crc64(source.data[: at - 8], self._crc)
                 if actual != expected:
                     raise self._error(

@@ -293,7 +293,7 @@ class MasterLink:
     def leave(self) -> None:
         """Disconnect from the master, and have none from now on."""
         self._end()
-        self._abandon_data()
+        self.abandon_data()
         self._history.lacks_data = False
         self.host = ""
         self.port = 0
@@ -728,7 +728,7 @@ class MasterLink:
             self._aof,
             outcome,
             receive,
-            self._abandon_data,
+            self.abandon_data,
         )
         await transfer.run(rest)
         self._selected = transfer.stream_db
@@ -741,7 +741,7 @@ class MasterLink:
         self._history.failures += 1
         self._membership.diverge()
 
-    def _abandon_data(self) -> None:
+    def abandon_data(self) -> None:
         """Note that the data will no longer be a copy of the master's."""
         self._forget_history()
         self.safeguard.release()

@@ -40,6 +40,7 @@ from sentrio.node.services.clients.description import describe
 if TYPE_CHECKING:
     from sentrio.node.persistence.aof import AppendOnlyFile
     from sentrio.node.persistence.child import ForkChild
+    from sentrio.node.persistence.damage import DamagedFile
     from sentrio.node.persistence.loading import Loading
     from sentrio.node.persistence.snapshots import Snapshots
     from sentrio.node.server.server import Server
@@ -108,6 +109,7 @@ class Replication(Component):
         sync.on_promotion.append(self._on_promotion)
         snapshots.replication_aux_sources.append(self._snapshot_aux_fields)
         loading.on_header.append(self._restore_from_aux)
+        loading.on_damage.append(self._note_damage)
         aof.on_position.append(self._restore_position)
         aof.writer.on_progress.append(self._on_aof_progress)
 
@@ -204,6 +206,17 @@ class Replication(Component):
             self.link.safeguard.protect(history.loaded)
             self.history.lacks_data = False
             self.history.failures = failures
+
+    def _note_damage(self, damage: DamagedFile) -> bool:
+        """Return whether this node may start with incomplete data, because others decide on them."""
+        history = self.history
+        if damage.loses_all or not self.sync.is_enabled:
+            history.loaded = None
+            history.start_new_history()
+            history.join(history.id, 0)
+            if self.is_replica:
+                self.link.abandon_data()
+        return self.sync.note_damage(str(damage)) if self.sync.is_enabled else self.is_replica
 
     def follow(self, host: str, port: int, node_id: str = "") -> None:
         """Become a replica of the master at this address, or switch to it from another master.

@@ -191,6 +191,10 @@ class Files:
         """Return whether ``path`` is a folder."""
         return Path(path).is_dir()
 
+    def identify(self, path: str) -> int:
+        """Return a number that tells a file or folder from its copies: the inode."""
+        return Path(path).stat().st_ino
+
     def sync_folder(self, path: str) -> None:
         """Flush new names and renames in the folder to disk, where the system supports it."""
         descriptor = self.open(path)

@@ -462,6 +462,9 @@ class DiskFiles(Files):
     def is_folder(self, path: str) -> bool:
         return self._place(path) in self.disk.folders
 
+    def identify(self, path: str) -> int:
+        return 1
+
     def sync_folder(self, path: str) -> None:
         self._do(lambda: self.disk.settle(self._place(path)))
 

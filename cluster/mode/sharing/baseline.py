@@ -13,8 +13,10 @@ import json
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine.catalog.definitions import DIRECTIVE, USER, Key
+from sentrio.node.system.checksums import COMMENT_SEAL
 from sentrio.node.system.files import explain
 from sentrio.node.system.replacement import read_file, replace_file
+from sentrio.node.system.set_aside import set_aside
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -37,18 +39,19 @@ class Baseline:
         self._stamps: dict[Key, int] = {}  # of the catalog's entries, as last seen
         self._overridden: dict[Key, int] = {}  # the stamps of the entries that an edit overrides
         self._is_dirty = False
+        self._was_damaged = False
 
     @property
     def has_users(self) -> bool:
-        """Whether the catalog is known to have users."""
-        return any(kind == USER for kind, _ in self._stamps)
+        """Whether the catalog is known to have users, or the record of that has been lost."""
+        return self._was_damaged or any(kind == USER for kind, _ in self._stamps)
 
     def load(self) -> dict[Key, int]:
         """Return the stamps of the entries that are older than an edit of this node's files."""
+        server = self._server
         try:
-            for kind, name, stamp, was_edited, *checksums in json.loads(
-                read_file(self._path, self._server.files)
-            ):
+            content = COMMENT_SEAL.check(read_file(self._path, server.files))
+            for kind, name, stamp, was_edited, *checksums in json.loads(content):
                 key = kind, name.encode("latin-1")
                 if kind in (DIRECTIVE, USER):  # earlier versions wrote numbers
                     self._stamps[key] = int(stamp)
@@ -57,7 +60,12 @@ class Baseline:
         except FileNotFoundError:
             pass
         except (OSError, ValueError, TypeError, AttributeError) as error:
-            self._server.log.warning(f"Ignoring {self._path}, which cannot be read: {error}")
+            server.log.warning(
+                f"Ignoring {self._path}, which cannot be read: {error}. The cluster's shared "
+                "settings override any edits of this node's configuration since its last run."
+            )
+            set_aside(self._path, server.files, server.clock.wall(), server.log.warning)
+            self._was_damaged = True
         return dict(self._overridden)
 
     def record(self, stamps: dict[Key, int]) -> None:
@@ -84,7 +92,8 @@ class Baseline:
             for key, stamp in self._stamps.items()
         ]
         try:
-            replace_file(self._path, json.dumps(rows).encode(), 0o600, self._server.files)
+            content = COMMENT_SEAL.add(json.dumps(rows).encode())
+            replace_file(self._path, content, 0o600, self._server.files)
         except OSError as error:
             self._server.log.warning(f"Cannot write {self._path}: {explain(error)}")
 

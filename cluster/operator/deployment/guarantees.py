@@ -25,6 +25,8 @@ ACTING_STATES: Final = ("serving", "handing-over", "read-only", "stalled")
 # The kinds of problems.
 UNAVAILABLE: Final = "sync-unavailable"
 WAITING: Final = "sync-waiting"
+NO_GOOD_COPY: Final = "no-good-copy"
+DAMAGED: Final = "damaged-files"
 SOLE_MEMBER: Final = "sole-member"
 VOTERS: Final = "sync-voters"
 LOSS: Final = "sync-loss"
@@ -47,6 +49,8 @@ class SyncReport:
     async_replicas: int = 0
     waiting_for: tuple[str, ...] = ()
     last_loss: str = ""
+    damage: str = ""
+    lacks_good_copy: bool = False
 
     @property
     def takes_part(self) -> bool:
@@ -105,6 +109,8 @@ def read_sync_report(info: Mapping[str, str]) -> SyncReport:
         async_replicas=int(info.get("sync_async_replicas", 0)),
         waiting_for=_split(info.get("sync_waiting_for", "")),
         last_loss=info.get("sync_last_loss", ""),
+        damage=info.get("sync_damage", ""),
+        lacks_good_copy=info.get("sync_lacks_good_copy") == "1",
     )
 
 
@@ -122,7 +128,7 @@ class SyncProblem(NamedTuple):
     @property
     def is_outage(self) -> bool:
         """Whether the shard refuses requests, and is not merely more vulnerable."""
-        return self.kind in (UNAVAILABLE, WAITING)
+        return self.kind in (UNAVAILABLE, WAITING, NO_GOOD_COPY)
 
 
 def find_sync_problems(
@@ -136,11 +142,12 @@ def find_sync_problems(
     reports = {**masters, **others}
     if not any(report.takes_part for report in reports.values()):
         return []
-    problems = []
+    problems = [_explain_damage(name, each) for name, each in reports.items() if each.damage]
+    stopped = {report.shard for report in reports.values() if report.lacks_good_copy}
     # While a node returns, it waits for the others, too. That matters only without a master.
     settled = {report.shard for report in masters.values() if report.state in ACTING_STATES}
     for name, report in reports.items():
-        if report.waiting_for and report.shard not in settled:
+        if report.waiting_for and report.shard not in settled | stopped:
             settled.add(report.shard)
             text = (
                 f"The shard of {name} has no master, and waits for {', '.join(report.waiting_for)}"
@@ -149,9 +156,23 @@ def find_sync_problems(
             )
             problems.append(SyncProblem(WAITING, name, text))
     for name, report in masters.items():
-        found = _examine(name, report)
+        found = {} if report.shard in stopped else _examine(name, report)
         problems += [SyncProblem(kind, name, text) for kind, text in found.items()]
     return problems
+
+
+def _explain_damage(name: str, report: SyncReport) -> SyncProblem:
+    if not report.lacks_good_copy:
+        text = f"{name} waits for a good copy of its data. {report.damage}"
+        return SyncProblem(DAMAGED, name, text)
+    host, _, port = name.split()[0].rpartition(":")  # an ID may follow the address
+    text = (
+        f"The shard of {name} has stopped, because no node provably has all acknowledged writes. "
+        f"{report.damage} Restore a backup, or accept the loss on the node with the greatest "
+        f"master_repl_offset. For this node: redis-cli -h {host.strip('[]')} -p {port} FAILOVER "
+        "ACCEPT-LOSS"
+    )
+    return SyncProblem(NO_GOOD_COPY, name, text)
 
 
 def _examine(name: str, report: SyncReport) -> dict[str, str]:

@@ -7,9 +7,9 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.diagnosis import EPOCHS, OPEN, diagnose
+from sentrio.cluster.operator.deployment.diagnosis import EPOCHS, OPEN, diagnose, diagnose_guarantees
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.guarantees import UNAVAILABLE_STATES
+from sentrio.cluster.operator.deployment.guarantees import NO_GOOD_COPY, UNAVAILABLE_STATES
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.sentinels import (
     ReportedCluster,
@@ -102,8 +102,10 @@ async def _check_identity(pool: NodePool, process: ManagedProcess) -> None:
         )
 
 
-async def find_readiness_problem(pool: NodePool, sentinels: Sequence[ManagedProcess]) -> str:
-    """Return why the cluster is not ready, or an empty text if it is.
+async def find_readiness_problem(
+    pool: NodePool, sentinels: Sequence[ManagedProcess]
+) -> tuple[str, bool]:
+    """Return why the cluster is not ready, or "" if it is, and whether that needs an operator.
 
     It is ready when all slots are served, all replicas are connected to their masters, and each
     sentinel monitors all shards and knows all other sentinels. With synchronous replication, the
@@ -111,6 +113,9 @@ async def find_readiness_problem(pool: NodePool, sentinels: Sequence[ManagedProc
     """
     try:
         topology = await pool.survey()
+        stops = [each.text for each in diagnose_guarantees(topology) if each.kind == NO_GOOD_COPY]
+        if stops:
+            return "\n".join(stops), True
         found = check_nodes(topology, await pool.fetch_link_states(topology))
         found = found or check_in_sync(topology)
         for process in sentinels:
@@ -118,14 +123,16 @@ async def find_readiness_problem(pool: NodePool, sentinels: Sequence[ManagedProc
                 monitored = await fetch_monitored_clusters(pool, process.address)
                 found = check_sentinel(topology, monitored, len(sentinels) - 1)
     except (Unreachable, Refused) as error:
-        return str(error)
-    return found
+        return str(error), False
+    return found, False
 
 
 def check_in_sync(topology: Topology) -> str:
     """Return why an in-sync set is not complete, or an empty text."""
     for member in topology.in_order():
         status = member.sync
+        if status.damage:
+            return f"{member.name} waits for a good copy of its data. {status.damage}"
         if status.state in UNAVAILABLE_STATES:
             return f"{member.name} has the sync_state {status.state}"
         master = topology.members.get(member.me.master)

@@ -192,8 +192,8 @@ class ClusterSupervisor:
                 if process.ended:
                     return self._describe_end(process)
             began = trio.current_time()
-            problem = await find_readiness_problem(self.pool, self.sentinels)
-            if not problem or trio.current_time() > deadline:
+            problem, is_final = await find_readiness_problem(self.pool, self.sentinels)
+            if not problem or is_final or trio.current_time() > deadline:
                 return problem
             await pause_polling(began, POLL_INTERVAL_SECONDS)
 

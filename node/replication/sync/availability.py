@@ -27,6 +27,9 @@ if TYPE_CHECKING:
 
 MAX_POSTPONEMENT_MS: Final = 3_000  # less than the timeout after which redis-py sends again
 DEMOTED: Final = "it has become a replica. Ask the sentinels for the master."
+DAMAGED: Final = Error(
+    b"LOADING This replica's files were damaged, and it waits for its master's data."
+)
 
 
 class SyncState(Enum):
@@ -51,6 +54,7 @@ class Availability:
         self.reason = ""  # why a master refuses requests, with the remedy
         self.is_postponing = False  # requests wait, instead of being refused
         self.is_outdated = False  # a former master, whose last writes may be rolled back
+        self.is_damaged = False  # the data are what was left of damaged files
         self._engine = engine
         self._role = role
         self._former_clients: set[int] = set()  # session IDs
@@ -144,6 +148,8 @@ class Availability:
         self, session: Session, command: Command, argv: list[bytes], commands: list[Command]
     ) -> Reply:
         client = session.caller or session
+        if self.is_damaged and not client.from_master and _only_read(commands):
+            return DAMAGED
         if self._role.clustered or client.from_master:
             return None
         writes = any(each.flags & WRITE for each in commands)

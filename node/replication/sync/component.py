@@ -20,6 +20,7 @@ from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.reply_marks import ACCESS_WRITE
 from sentrio.node.persistence.aof import ON
 from sentrio.node.persistence.aof_writer import ALWAYS
+from sentrio.node.persistence.damage import DamagedFile
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
 from sentrio.node.replication.sync.availability import MAX_POSTPONEMENT_MS, Availability, SyncState
@@ -159,6 +160,17 @@ class SyncReplication(Component):
             self._server.log.warning(str(error))
             raise LoadFailed from None
 
+    def note_damage(self, damage: str) -> bool:
+        """Record that the data being loaded are incomplete. Return False if that has failed."""
+        try:
+            state = self._file.load() or SavedState(generate_id(self.engine.keyspace.random))
+        except ConfigError as error:
+            self._server.log.warning(str(error))
+            return False
+        state.note_damage(damage)
+        self._file.save(state)
+        return not self._file.is_stale
+
     def _start_machine(self) -> None:
         """Make the machine, if the node takes part or has a record to empty. Raises ConfigError."""
         if self.machine is not None or not self._config.values("sync-sentinels"):
@@ -177,6 +189,10 @@ class SyncReplication(Component):
             history.open_backlog(self._config.integer("repl-backlog-size"))
             self._feed.follow_log()
         state = state or SavedState(generate_id(random))
+        if self._aof.was_missing and not self._is_loaded and state.had_aof and not state.damage:
+            damage = str(DamagedFile(self._aof.directory.path, 0, "The log is missing"))
+            self._server.log.warning(damage)
+            state.note_damage(damage)
         self.machine = SyncMachine(state, self._read_settings(), loaded, self, random, self.now())
         self.save()
 
@@ -535,6 +551,7 @@ class SyncReplication(Component):
         elif state != SyncState.HANDING_OVER:
             is_postponing = False
             reason = STALLED if state == SyncState.STALLED else ""
+        self.availability.is_damaged = bool(machine.state.damage)
         self.availability.update(state, reason, is_postponing)
         if (machine.is_linked or machine.follows_async) and self._control.is_connected:
             self.availability.note_resynced()

@@ -28,6 +28,9 @@ def describe(machine: SyncMachine, state: SyncState, now: int) -> Fields:
     ]
     if awaited := machine.list_awaited():
         fields.append(("sync_waiting_for", ",".join(member.name for member in awaited)))
+    if machine.state.damage:
+        fields.append(("sync_damage", machine.state.damage))
+        fields.append(("sync_lacks_good_copy", int(machine.lacks_good_copy)))
     if record is not None and record.loss:
         fields.append(("sync_last_loss", record.loss))
     return fields

@@ -88,6 +88,8 @@ class SyncMasterSide:
         if sync.in_sync is None:
             if not self._role.is_replica and machine is not None and machine.has_members:
                 raise ReplyError(NOT_MASTER)
+            if machine is not None and machine.state.damage:
+                raise ReplyError(NOT_MASTER)
         elif replica in self._early:
             raise ReplyError(NOT_MASTER)  # it must introduce itself again, or would never join
         elif is_full and replica.progress is not None:

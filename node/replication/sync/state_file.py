@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import errno
+from typing import TYPE_CHECKING, Final
 
 from sentrio.node.config import ConfigError
 from sentrio.node.replication.sync.machine.codec import decode, encode
-from sentrio.node.replication.sync.machine.state import SavedState
+from sentrio.node.replication.sync.machine.state import SavedState, generate_id
+from sentrio.node.system.checksums import Seal
 from sentrio.node.system.files import explain
 from sentrio.node.system.log import once_per_text
 from sentrio.node.system.replacement import read_file, replace_file
+from sentrio.node.system.set_aside import set_aside
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
+
+SEAL: Final = Seal(b'{"checksum":"', b'",')
+"""The checksum is the first field of the JSON object. It covers the text after it."""
 
 
 class StateFile:
@@ -26,26 +32,45 @@ class StateFile:
         self.is_stale = False
         self._path = server.config.path("sync-state-file")
         server.config.pin_path("sync-state-file")
+        self._server = server
         self._files = server.files
         self._warn = once_per_text(server.log.warning)
         self._written = b""
 
     def load(self) -> SavedState | None:
-        """Return the state, or None if there is no file. Raises ConfigError."""
+        """Return the state, or None if there is no file. Raises ConfigError.
+
+        A damaged file is set aside. The state is then that of a new node, which names the damage.
+        """
         try:
-            return decode(SavedState, read_file(self._path, self._files))
+            found = read_file(self._path, self._files)
+            SEAL.check(found)
+            return decode(SavedState, found)
         except FileNotFoundError:
             return None
-        except (OSError, ValueError) as error:
-            fault = explain(error) if isinstance(error, OSError) else str(error)
-            raise ConfigError(
-                f"Can't read {self._path}: {fault}. Remove the file to start as a node that is in "
-                "no in-sync set."
-            ) from None
+        except OSError as error:
+            fault = explain(error)
+            if error.errno != errno.EIO:
+                raise ConfigError(
+                    f"Can't read {self._path}: {fault}. Remove the file to start as a node that is "
+                    "in no in-sync set."
+                ) from None
+        except ValueError as error:
+            fault = str(error)
+        server = self._server
+        damage = (
+            f"{self._path} is damaged at offset 0: {fault}. This node keeps its data, but cannot "
+            "prove that they have all acknowledged writes."
+        )
+        server.log.warning(damage)
+        set_aside(self._path, self._files, server.clock.wall(), server.log.warning)
+        state = SavedState(generate_id(server.engine.keyspace.random), damage=damage)
+        self.save(state)
+        return state
 
     def save(self, state: SavedState) -> None:
         """Write the state, unless it is unchanged. A failure is logged."""
-        content = encode(state) + b"\n"
+        content = SEAL.add(encode(state).removeprefix(b"{") + b"\n")
         if content == self._written and not self.is_stale:
             return
         try:

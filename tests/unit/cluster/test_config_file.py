@@ -21,6 +21,7 @@ from sentrio.cluster.machine.state import (
     slot_bits,
 )
 from sentrio.cluster.mode.config_file import (
+    SEAL,
     ClusterConfigFile,
     Corrupt,
     Locked,
@@ -176,7 +177,7 @@ def test_an_older_content_does_not_replace_a_newer_one(tmp_path: Path) -> None:
     file.open()
     file.save(b"newer", 2)
     file.save(b"older", 1)
-    assert (tmp_path / "nodes.conf").read_bytes() == b"newer"
+    assert (tmp_path / "nodes.conf").read_bytes() == SEAL.add(b"newer")
     file.close()
 
 
@@ -221,7 +222,7 @@ def test_a_failed_save_leaves_the_old_file(tmp_path: Path) -> None:
     failing.open()
     with pytest.raises(OSError, match="Input/output"):
         failing.save(b"new", 2)
-    assert path.read_bytes() == b"old"
+    assert path.read_bytes() == SEAL.add(b"old")
     assert [entry.name for entry in tmp_path.iterdir()] == ["nodes.conf"]
     failing.close()
 
@@ -269,7 +270,7 @@ def test_what_is_noted_waits_for_no_disk_and_is_there_after_a_crash(tmp_path: Pa
         assert read_again(path) == b"content %d" % number
     assert files.flushes == flushed
     file.save(b"content 4", 4)  # from a delayed thread
-    assert path.read_bytes() == b"content 4"
+    assert path.read_bytes() == SEAL.add(b"content 4")
     assert read_again(path) == b"content 5"
     file.save(b"content 5 again", 6)
     assert read_again(path) == b"content 5 again"
@@ -360,6 +361,6 @@ def test_who_waits_for_the_disk_holds_nobody_up(tmp_path: Path) -> None:
     file.save(b"three", 3, flush=False)
     files.going_on.set()
     thread.join()
-    assert path.read_bytes() == b"two"
+    assert path.read_bytes() == SEAL.add(b"two")
     assert read_again(path) == b"three"
     file.close()

@@ -130,7 +130,9 @@ def wire(*argv: str) -> bytes:
 
 
 def names(folder: Path) -> list[str]:
-    return sorted(path.name for path in (folder / "appendonlydir").iterdir())
+    """Return the names of the files that Redis would have, too."""
+    paths = (folder / "appendonlydir").iterdir()
+    return sorted(path.name for path in paths if path.suffix != ".synced")
 
 
 def read_raw(folder: Path, name: str) -> bytes:

@@ -108,9 +108,10 @@ async def test_a_cut_file_is_refused_wherever_it_is_cut(start: Start, folder: Pa
         assert path.read_bytes() == whole[:size]
         lines = log_of(folder)
         place = f"Bad file format reading the RDB file {node.config.path('dbfilename')} at offset "
-        assert lines[-3].startswith(place)
-        assert int(lines[-3].removeprefix(place).split(":")[0]) <= size
-        assert lines[-2].endswith(f"redis-check-rdb {node.config.path('dbfilename')}")
+        assert lines[-5].startswith(place)
+        assert int(lines[-5].removeprefix(place).split(":")[0]) <= size
+        assert lines[-4].endswith(f"redis-check-rdb {node.config.path('dbfilename')}")
+        assert "--accept-damaged-files yes" in lines[-2]
         assert lines[-1] == "Fatal error loading the DB, check server logs. Exiting."
 
 
@@ -141,7 +142,7 @@ async def test_an_unreadable_file(
     start: Start, folder: Path, files: FaultyFiles, method: str, number: int, text: str
 ) -> None:
     write(folder / "dump.rdb", (0, b"key", b"value", None))
-    files.fail(method, number, 2 if method == "open" else 1)  # the manifest is opened first
+    files.fail(method, number, 3 if method == "open" else 1)  # the manifest and its copy are first
     with pytest.raises(LoadFailed):
         await start().server.load()
     assert any(text in line for line in log_of(folder))

@@ -23,7 +23,11 @@ from sentrio.node.replication.sync.machine.in_sync_set import InSyncSet
 from sentrio.node.replication.sync.machine.messages import Report, VoteRequest, VoteResponse
 from sentrio.node.replication.sync.machine.proposer import RecordProposer
 from sentrio.node.replication.sync.machine.record import Member, Record
-from sentrio.node.replication.sync.machine.recovery import choose_successor, list_missing
+from sentrio.node.replication.sync.machine.recovery import (
+    choose_successor,
+    is_everyone_back,
+    list_missing,
+)
 from sentrio.node.replication.sync.machine.state import (
     CleanShutdown,
     SavedRun,
@@ -40,6 +44,7 @@ CLAIM_DELAY_MS: Final = 3_000
 PROMOTION_TIMEOUT_MS: Final = 5_000  # for a requested promotion to be proposed
 MAX_DUPLICATES: Final = 4  # see `Report`
 STALL_MS: Final = 500  # a longer time between two events may mean that the process did not run
+ACCEPTED: Final = "an operator has accepted their loss"
 
 
 class SyncDriver(Protocol):
@@ -189,7 +194,23 @@ class SyncMachine:
     @property
     def may_be_promoted(self) -> bool:
         """Whether a request for a promotion may succeed."""
+        if self.state.damage:
+            return False
         return self.is_member or not self.has_members or self.follows_async
+
+    @property
+    def lacks_good_copy(self) -> bool:
+        """Whether this node's files are damaged, and no other node can stand in for it."""
+        if not self.state.damage or self.request is not None:
+            return False
+        if self.record is None or not self.record.members:
+            return self._driver.is_master() and self._proposer.list_voters() != ()
+        reports = self._list_reports()
+        return (
+            is_everyone_back(self.record, reports)
+            and choose_successor(self.record, reports) is None
+            and self._has_voters()
+        )
 
     @property
     def is_fenced(self) -> bool:
@@ -220,6 +241,8 @@ class SyncMachine:
         It would leave the in-sync set for data that may be outdated. A member must not, even if it
         has restarted: its files may be the last ones with some acknowledged write.
         """
+        if self.state.damage:
+            return False
         if self._driver.is_master():
             return not self.has_members
         return self.record is None or self.record.find_node(replica.node) is None
@@ -250,9 +273,12 @@ class SyncMachine:
     def _report(self) -> Report:
         epoch = 0 if self.record is None else self.record.epoch
         offset = self._driver.position()[1]
-        node = self.state.node
         return Report(
-            node, self.run, epoch, self.is_member, self._log_epoch, offset, self._duplicates
+            *(self.state.node, self.run, epoch, self.is_member, self._log_epoch, offset),
+            self._duplicates,
+            self.settings.name,
+            is_damaged=bool(self.state.damage),
+            is_complete=self.record is not None and self._has_survived(self.record),
         )
 
     def _list_reports(self) -> list[Report]:
@@ -409,6 +435,9 @@ class SyncMachine:
         self._note_master()
         self.is_linked = not self.follows_async
         self._log_epoch = self._master_epoch
+        if self.state.damage:
+            self.state.damage = ""
+            self._driver.log("notice", "The master's data have replaced those of the damaged files.")
         self._save()
         self._advance()
 
@@ -514,6 +543,7 @@ class SyncMachine:
         self.in_sync = InSyncSet(record, self._granted_until, self._driver.written(), self._now)
         self._runs = (self.run,)
         self.replaced = old
+        self.state.damage = ""
         self._has_taken_over = self.follows_async = False
         self._driver.log(
             "notice",
@@ -579,6 +609,11 @@ class SyncMachine:
 
     def explain_failure(self, now: int) -> str:
         """Return why this node is not promoted, and what would help."""
+        if self.state.damage:
+            return (
+                f"{self.state.damage} Start the other nodes of {self.shard}. If none has all "
+                "acknowledged writes, send FAILOVER ACCEPT-LOSS to the one with the best data."
+            )
         record = self.record
         voters = len(self.settings.sentinels if record is None else record.voters)
         needed = voters if record is None else voters // 2 + 1
@@ -647,7 +682,8 @@ class SyncMachine:
         if self.in_sync is not None:
             return self._plan_change(self.in_sync)
         if record is None or not record.members:
-            return self._plan_promotion((self.member,)) if self._may_begin() else None
+            cause = ACCEPTED if self.state.damage else ""
+            return self._plan_promotion((self.member,), cause) if self._may_begin() else None
         listed = record.find(self._runs)
         if listed is not None and (self.request is not None or self._may_claim(listed)):
             is_planned = self.request is not None and self.request.is_planned
@@ -656,7 +692,7 @@ class SyncMachine:
                 return self._plan_promotion((self.member, *others))
             return self._plan_promotion((self.member,))
         if self.request is not None and self.request.accepts_loss:
-            return self._plan_promotion((self.member,), "an operator has accepted their loss")
+            return self._plan_promotion((self.member,), ACCEPTED)
         if listed is not None or self.is_linked or record.find_node(self.state.node) is None:
             return None
         best = choose_successor(record, self._list_reports())
@@ -669,7 +705,7 @@ class SyncMachine:
         """Return whether the files had all acknowledged writes when the listed run crashed."""
         listed = record.find_node(self.state.node)
         run = None if listed is None else self.state.find_run(listed.run)
-        if run is None or not self.settings.has_aof:
+        if run is None or not self.settings.has_aof or self.state.damage:
             return False
         return run.syncs_always or (run.has_aof and len(record.members) == 1)
 
@@ -678,6 +714,7 @@ class SyncMachine:
             return True
         return (
             self._driver.is_master()
+            and not self.state.damage
             and self._driver.may_begin()
             and not self._proposer.is_monitored_elsewhere(self.settings.server_id)
         )

@@ -45,6 +45,9 @@ class Report:
     offset      its replication offset
     duplicates  other runs with its node ID that it has seen reports of. One that finds itself here
                 knows that both have run at the same time, so that one has a copy of the files.
+    name        see `Member.name`
+    is_damaged  its files have lost data
+    is_complete it has crashed as a member, and its intact files have all acknowledged writes
     """
 
     node: str
@@ -54,6 +57,9 @@ class Report:
     log_epoch: int
     offset: int
     duplicates: tuple[str, ...] = ()
+    name: str = ""
+    is_damaged: bool = False
+    is_complete: bool = False
 
 
 @dataclass(frozen=True, slots=True)

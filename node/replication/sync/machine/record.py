@@ -11,7 +11,7 @@ class Member:
     """One run of a node's process.
 
     ``node`` identifies the node's files, and stays the same across restarts. ``run`` is new with
-    each start. ``name`` is an address for operators, on which no decision depends.
+    each start. ``name`` is an address, on which the safety of no decision depends.
     """
 
     node: str

@@ -2,6 +2,9 @@
 
 None of them can vouch for its data. So the shard waits until all are back, and promotes the one
 with the longest log of the newest epoch.
+
+That comparison is void if a member is back with damaged files, or without them. Then only a *good
+copy* is promoted: a member whose files provably have every acknowledged write.
 """
 
 from __future__ import annotations
@@ -18,15 +21,30 @@ def list_missing(record: Record, reports: Sequence[Report]) -> list[Member]:
 
 
 def choose_successor(record: Record, reports: Sequence[Report]) -> Report | None:
-    """Return the report of the node to promote, or None while a member is missing.
+    """Return the report of the node to promote, or None while a member or a good copy is missing.
 
     Among equal logs, the former master is preferred.
     """
+    if not is_everyone_back(record, reports):
+        return None
     found = [_find(record, member, reports) for member in record.members]
     restarted = [report for report in found if report is not None]
-    if len(restarted) < len(found):
-        return None
+    if len(restarted) < len(found) or any(report.is_damaged for report in restarted):
+        restarted = [report for report in restarted if report.is_complete]
     return max(restarted, key=_rank, default=None)
+
+
+def is_everyone_back(record: Record, reports: Sequence[Report]) -> bool:
+    """Return whether each member has restarted uncleanly, or a new node has taken its address.
+
+    An address proves nothing about data. It only shows that waiting for that member is futile.
+    """
+    nodes = {report.node for report in reports}
+    names = {report.name for report in reports if record.find_node(report.node) is None}
+    return all(
+        member.node not in nodes and member.name in names
+        for member in list_missing(record, reports)
+    )
 
 
 def _find(record: Record, member: Member, reports: Sequence[Report]) -> Report | None:

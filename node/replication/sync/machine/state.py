@@ -57,6 +57,7 @@ class SavedState:
     histories      the latest first. Files name their replication ID, and this gives its epoch.
     min_offset     the only member has synced its append-only file at least up to here
     runs           the latest first. A member's run that is missing here had other files.
+    damage         what was found damaged at a start, until the data are replaced or accepted
     """
 
     node: str
@@ -65,6 +66,14 @@ class SavedState:
     histories: tuple[HistoryEpoch, ...] = ()
     min_offset: int = 0
     runs: tuple[SavedRun, ...] = ()
+    damage: str = ""
+
+    @property
+    def had_aof(self) -> bool:
+        """Whether the record lists a run that has kept its data in an append-only file."""
+        listed = self.record.find_node(self.node) if self.record is not None else None
+        run = None if listed is None else self.find_run(listed.run)
+        return run is not None and run.has_aof
 
     def find_epoch(self, id: str) -> int:
         """Return the epoch of the history with this replication ID, or 0."""
@@ -91,6 +100,13 @@ class SavedState:
     def disown_data(self) -> None:
         """Note that the files may no longer have the data of the runs so far."""
         self.runs = tuple(SavedRun(run.id) for run in self.runs)
+
+    def note_damage(self, damage: str) -> None:
+        """Note that the files have lost data, as the text describes."""
+        self.damage = damage
+        self.shutdown = None
+        self.min_offset = 0
+        self.disown_data()
 
     def take_runs(self, id: str, offset: int) -> tuple[str, ...]:
         """Return the earlier runs whose data are complete in files that end at this position.

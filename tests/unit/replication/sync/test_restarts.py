@@ -141,8 +141,20 @@ def test_a_member_keeps_its_data_while_its_former_run_seems_connected() -> None:
     assert shard.run(2) == ["record a", "a acknowledges 2", "record a,b"]
 
 
-def test_a_member_that_has_lost_its_disk_needs_an_operator() -> None:
+def test_a_good_copy_stands_in_for_a_member_that_is_back_without_its_disk() -> None:
     shard = start_with_write("ab", ALWAYS)
+    shard.cut_power("ab")
+    shard["a"].node.disk = Disk.make_empty()
+    shard.restart("b")
+    assert shard.run(10) == []
+    shard.restart("a")
+    assert shard.run(10)[0] == "record b"
+    assert len(shard["b"].data) == 1
+
+
+def test_a_member_that_has_lost_its_disk_needs_an_operator_without_a_good_copy() -> None:
+    shard = start_with_write("ab")
+    shard["a"].sync_aof()
     shard.cut_power("ab")
     shard["b"].node.disk = Disk.make_empty()
     shard.restart("ab")

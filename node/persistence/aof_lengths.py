@@ -1,0 +1,121 @@
+"""How much of each file of the log is known to be on disk, so that a shorter file is noticed.
+
+The file ``<appendfilename>.synced`` has two parts, each with its own checksum:
+
+1. A line of fixed width with the synced length of the file that is being appended to. It is
+   overwritten after each sync of the log, and is not synced itself: an older value is still true.
+2. A copy of the manifest, with the lengths of the files that no longer change. It replaces a
+   manifest that is damaged or missing.
+
+A copy of a running server's directory may have a newer first part than log. So that part also
+names the directory's inode, and counts nowhere else, unless the server has shut down.
+
+Nothing depends on this file. Without it, a truncated log looks like an interrupted write.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from typing import Final
+
+from sentrio.node.persistence.aof_manifest import (
+    Manifest,
+    ManifestError,
+    format_manifest,
+    parse_manifest,
+)
+from sentrio.node.system.checksums import COMMENT_SEAL
+from sentrio.node.system.files import Files, explain
+from sentrio.node.system.log import Log, once_per_text
+from sentrio.node.system.replacement import replace_file
+
+SUFFIX: Final = ".synced"
+LENGTHS: Final = b"# lengths "
+ANY_DIRECTORY: Final = 0
+
+
+def _format_mark(directory: int, length: int) -> bytes:
+    return COMMENT_SEAL.add(b"# synced %020d %020d\n" % (directory, length))
+
+
+MARK_BYTES: Final = len(_format_mark(0, 0))
+
+
+class SyncedLengths:
+    """Reads and writes the file of one log. No method raises."""
+
+    __slots__ = ("_files", "_name", "_warn", "_descriptor", "_directory", "_last", "_length")
+
+    def __init__(self, files: Files, log: Log, name: str) -> None:
+        self._files = files
+        self._name = name  # the directive `appendfilename`
+        self._warn = once_per_text(log.warning)
+        self._descriptor = -1  # open while the first part is being updated
+        self._directory = ANY_DIRECTORY
+        # The path of the manifest's last file, and its synced length.
+        self._last = ""
+        self._length = 0
+
+    def read(self, folder: str) -> tuple[Manifest | None, dict[str, int]]:
+        """Return the copy of the manifest, if it is intact, and the lengths by file name."""
+        path = os.path.join(folder, self._name + SUFFIX)  # noqa: PTH118
+        try:
+            found = self._files.read_all(path)
+            content = COMMENT_SEAL.check(found[MARK_BYTES:])
+            manifest = parse_manifest(content, self._name)
+            numbers = map(int, content.rpartition(LENGTHS)[2].split())
+            lengths = dict(zip((file.name for file in manifest.files), numbers, strict=True))
+            directory = self._files.identify(folder)
+        except FileNotFoundError:
+            return None, {}
+        except (OSError, ValueError, ManifestError) as error:
+            self._warn(f"{path} is damaged, and is written anew: {error}")
+            return None, {}
+        with contextlib.suppress(ValueError):  # a power failure may have torn it
+            *_, written_in, length = COMMENT_SEAL.check(found[:MARK_BYTES]).split()
+            is_current = written_in in (b"%020d" % directory, b"%020d" % ANY_DIRECTORY)
+            if is_current and manifest.incremental and length.isdigit():
+                lengths[manifest.incremental[-1].name] = int(length)
+        return manifest, lengths
+
+    def write(self, folder: str, manifest: Manifest) -> None:
+        """Record a new manifest. All its files are synced, except for the last incremental one."""
+        files = self._files
+        self.close()
+        path = os.path.join(folder, self._name + SUFFIX)  # noqa: PTH118
+        paths = [os.path.join(folder, file.name) for file in manifest.files]  # noqa: PTH118
+        last = paths[-1] if manifest.incremental else ""
+        if last != self._last:
+            self._last, self._length = last, 0
+        try:
+            self._directory = files.identify(folder)
+            lengths = [b"%d" % (each != last and (files.length(each) or 0)) for each in paths]
+            copy = format_manifest(manifest) + LENGTHS + b" ".join(lengths) + b"\n"
+            mark = _format_mark(self._directory, self._length)
+            replace_file(path, mark + COMMENT_SEAL.add(copy), files=files)
+            self._descriptor = files.edit(path)
+        except OSError as error:
+            self._warn(f"Can't write {path}: {explain(error)}")
+            with contextlib.suppress(OSError):
+                files.remove(path)  # it must not stand in for the new manifest
+
+    def note(self, path: str, length: int, *, is_final: bool = False) -> None:
+        """Record that a file is synced up to ``length``. ``is_final``: the server shuts down."""
+        if path != self._last or self._descriptor < 0 or (length <= self._length and not is_final):
+            return
+        self._length = max(self._length, length)
+        mark = _format_mark(ANY_DIRECTORY if is_final else self._directory, self._length)
+        try:
+            self._files.overwrite(self._descriptor, mark, 0)
+            if is_final:
+                self._files.fdatasync(self._descriptor)
+        except OSError as error:
+            self._warn(f"Can't write {self._name}{SUFFIX}: {explain(error)}")
+
+    def close(self) -> None:
+        """Close the file until the next :meth:`write`."""
+        if self._descriptor >= 0:
+            with contextlib.suppress(OSError):
+                self._files.close(self._descriptor)
+            self._descriptor = -1

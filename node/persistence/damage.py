@@ -1,0 +1,117 @@
+"""Tells damaged data files from those that are merely incomplete, or that others have written."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from sentrio.node.persistence.aof_checksums import HEADER, AofFormatError, AofVerifier
+from sentrio.node.persistence.aof_parser import AofParser
+from sentrio.node.rdb.crc64 import crc64
+from sentrio.node.server.server import LoadFailed
+from sentrio.node.system.files import WRITE_SIZE, Files
+
+MAX_REASON_LENGTH: Final = 200
+MAX_BATCH_HEADER_BYTES: Final = 64
+SELECT: Final = b"*2\r\n$6\r\nSELECT\r\n"
+
+
+class DamagedFile(LoadFailed):
+    """A data file that is missing, or is not what was written. The text is one printable line.
+
+    ``lost_bytes`` counts the logged changes from ``offset`` on, including those in later files.
+    It is None if no data at all can be used.
+    """
+
+    def __init__(self, path: str, offset: int, reason: str, lost_bytes: int | None = None) -> None:
+        loss = "all data of this node"
+        if lost_bytes is not None:
+            loss = f"all changes that this node has logged from there on ({lost_bytes} bytes known)"
+        text = (
+            f"{path} is damaged at offset {offset}: {reason[:MAX_REASON_LENGTH]}. "
+            f"Without another copy, that loses {loss}."
+        )
+        super().__init__("".join(char if char.isprintable() else "?" for char in text))
+        self.loses_all = lost_bytes is None
+
+
+def _read_from(files: Files, path: str, offset: int) -> Iterator[bytes]:
+    descriptor = files.open(path)
+    try:
+        while data := files.read(descriptor, WRITE_SIZE):
+            if offset < len(data):
+                yield data[offset:]
+            offset = max(0, offset - len(data))
+    finally:
+        files.close(descriptor)
+
+
+def is_intact_snapshot(files: Files, path: str) -> bool:
+    """Return whether a file ends with its own checksum, as an RDB file does.
+
+    If such a file cannot be loaded, the cause is a missing module, a setting or the version.
+    """
+    crc = 0
+    end = b""
+    try:
+        for data in _read_from(files, path, 0):
+            data = end + data
+            crc, end = crc64(data[:-8], crc), data[-8:]
+    except OSError:
+        return False
+    return crc != 0 and crc == int.from_bytes(end, "little")
+
+
+def has_zero_tail(files: Files, path: str, offset: int) -> bool:
+    """Return whether only zeros follow the incomplete batch or command at ``offset``, if any.
+
+    A power failure leaves such a tail if the file's length has reached the disk before its content.
+    Raises OSError.
+    """
+    verifier = AofVerifier(offset)
+    zeros = 0
+    try:
+        for data in _read_from(files, path, offset):
+            if content := data.rstrip(b"\0"):
+                for at in range(0, zeros, WRITE_SIZE):
+                    verifier.feed(bytes(min(WRITE_SIZE, zeros - at)))
+                verifier.feed(content)
+                zeros = 0
+            zeros += len(data) - len(content)
+    except AofFormatError:
+        return False
+    return zeros > 0 and verifier.verified == offset
+
+
+def measure_cut_batch(files: Files, path: str, offset: int, total: int) -> int:
+    """Return the length of the header at ``offset`` if another program has cut its batch, else 0.
+
+    Redis and redis-check-aof cut a file after a command, and Redis may then append more. So only
+    whole commands follow such a header, up to the file's length ``total``. Raises OSError.
+    """
+    header = HEADER.match(_peek(files, path, offset))
+    if header is None:
+        return 0
+    start = offset + header.end()
+    end = start + int(header[1])
+    if end == total or _peek(files, path, end).startswith(SELECT):
+        return 0  # the batch has its full length
+    parser = AofParser(total, start)
+    try:
+        for data in _read_from(files, path, start):
+            parser.feed(data)
+            if parser.batches or parser.is_truncated:
+                return 0
+        parser.finish()
+    except AofFormatError:
+        return 0
+    return header.end() if parser.offset == total and not parser.batches else 0
+
+
+def _peek(files: Files, path: str, offset: int) -> bytes:
+    found = b""
+    for data in _read_from(files, path, offset):
+        found += data[:MAX_BATCH_HEADER_BYTES]
+        if len(found) >= MAX_BATCH_HEADER_BYTES:
+            break
+    return found
