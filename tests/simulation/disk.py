@@ -73,7 +73,7 @@ class Disk:
     """The files of one host, by name.
 
     ``orderly``: of data appended to a file, a prefix survives, as on most file systems. An
-    append-only file needs this, in Sentrio as in Redis: a file with zeros in it cannot be loaded.
+    append-only file needs this, in Sentrio as in Redis: zeros before other data are damage.
     """
 
     def __init__(self, draw: random.Random, *, orderly: bool = True) -> None:
@@ -84,6 +84,7 @@ class Disk:
         self.mounts: set[str] = set()
         self.room = sys.maxsize  # how many more bytes can be written
         self.stalled_until = 0.0  # work in threads ends no earlier
+        self.has_failing_syncs = False
         # Changes of names that are not permanent yet, in order: (folder, undo).
         self._unsettled: list[tuple[str, Callable[[], None]]] = []
 
@@ -372,6 +373,8 @@ class DiskFiles(Files):
 
     def fsync(self, descriptor: int) -> None:
         def flush() -> None:
+            if self.disk.has_failing_syncs:
+                raise _failure(errno.EIO)
             self._opened(descriptor).file.flush()
 
         self._do(flush)

@@ -180,6 +180,13 @@ class Process:
         self.disk.stalled_until = self.timeline.now + seconds
         self._blocked_until = self.disk.stalled_until if blocks_writes else 0.0
 
+    def fail_syncs(self, seconds: float) -> None:
+        """Let each sync of a file fail for so long."""
+        self.note(f"its syncs fail for {seconds} s")
+        self.disk.has_failing_syncs = True
+        heal = partial(setattr, self.disk, "has_failing_syncs", False)
+        self.timeline.after(seconds, heal)
+
     def hold_up(self, seconds: float, state: ThreadState) -> None:
         """Let the server's current step take so long. What it sends is delayed until then."""
         self.note(f"is held up for {seconds:.1f} s, and {state}")

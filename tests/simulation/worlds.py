@@ -12,6 +12,7 @@ from typing import Final, TextIO
 
 from tests.simulation.cluster import ClusterWorld
 from tests.simulation.cross_slot.world import CrossSlotWorld
+from tests.simulation.disks import run_disks
 from tests.simulation.everything import (
     run_backups,
     run_everything,
@@ -35,6 +36,7 @@ WORLDS: Final[dict[str, World]] = {
     "backups": run_backups,
     "cluster": ClusterWorld.run_seed,
     "cross-slot": CrossSlotWorld.run_seed,
+    "disks": run_disks,
     "everything": run_everything,
     "everything-sync": run_synchronous,
     "failovers": run_failovers,
