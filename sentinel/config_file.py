@@ -6,13 +6,14 @@ as in Redis, global options come first, then the masters, then the statements ab
 The sentinel saves its state in the same file: its ID, epochs, replicas and the other sentinels. It
 keeps comments, the order of lines, and lines that it does not know. A changed statement replaces
 the old one in its place, and new ones are added at the end. Redis's sentinels can continue with a
-file that this module has written, and the other way round.
+file that this module has written, and the other way round. The state has :mod:`.checksums`.
 
 (``sentinelHandleConfiguration`` and ``rewriteConfigSentinelOption`` in sentinel.c of Redis 7.2.)
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -22,15 +23,18 @@ from typing import TYPE_CHECKING, Final
 from weakref import WeakKeyDictionary
 
 from sentrio.node.config.rewriting import Line, describe_directives, describe_statements, merge
+from sentrio.node.config.settings import DEPRECATED, STATEMENTS, ConfigFileError
 from sentrio.node.config.syntax import decode, encode, parse_lenient_integer
 from sentrio.node.protocol.ports import MAX_PORT
-from sentrio.node.protocol.words import quote_if_needed
+from sentrio.node.protocol.words import quote_if_needed, split_words
 from sentrio.node.replication.sync.catalog.acceptor import CatalogAcceptor
 from sentrio.node.replication.sync.machine import codec
 from sentrio.node.replication.sync.machine.messages import Vote
 from sentrio.node.replication.sync.machine.record import Record
+from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.system.log import once_per_text
 from sentrio.node.system.replacement import read_file, replace_file
+from sentrio.sentinel.checksums import add_checksums, find_damage, remove_checksums
 from sentrio.sentinel.machine.hello import MAX_EPOCH
 from sentrio.sentinel.machine.state import (
     DEFAULT_DOWN_AFTER_MS,
@@ -50,7 +54,6 @@ from sentrio.sentinel.machine.translation import parse_translation
 
 if TYPE_CHECKING:
     from sentrio.node.config import Config, Statement
-    from sentrio.node.system.files import Files
 
 UNRECOGNIZED: Final = "Unrecognized sentinel configuration statement."
 NO_SUCH_MASTER: Final = "No such master with specified name."
@@ -58,6 +61,10 @@ CANNOT_RESOLVE: Final = "Can't resolve instance hostname."
 BAD_PORT: Final = "Invalid port number."
 BAD_NOTIFICATION_SCRIPT: Final = "Notification script seems non existing or non executable"
 BAD_RECONFIG_SCRIPT: Final = "Client reconfiguration script seems non existing or non executable"
+DISCARDED: Final = (
+    "The sentinel discards that state. Without its votes it has a new identity, and counts only "
+    "after a majority of the other sentinels has admitted it."
+)
 
 # Each vote rewrites the file, in which few lines change. This is enough for 500 shards.
 MAX_CACHED_LINES: Final = 4096
@@ -102,6 +109,49 @@ def is_executable(path: str) -> bool:
 
 
 # Reading.
+
+
+def read_config(config: Config, files: Files = SYSTEM_FILES) -> None:
+    """Read ``config.file``, without its damaged parts. Raises ConfigFileError.
+
+    The sentinel's first save then sets a damaged file aside.
+    """
+    try:
+        content = read_file(config.file, files)
+    except OSError:
+        content = b""  # `read_file` below reports that
+    if find_damage(content) is None:
+        config.read_file(config.file, files)
+    else:
+        config.read_text(_salvage(config, content), config.file)
+
+
+def _salvage(config: Config, content: bytes) -> bytes:
+    """Return what can be trusted of a file's content. Raises ConfigFileError if that is too little.
+
+    The lines keep their numbers.
+    """
+    damage = find_damage(content)
+    if damage is None:
+        return content
+    if damage.lost:
+        raise ConfigFileError(
+            f"The file is damaged: it has {damage.fault}, and may have lost its lines with "
+            f"{', '.join(damage.lost)}. Replace it with the sentinel's configuration alone. The "
+            "sentinel then joins the others as a new one.",
+            config.file,
+        )
+    return b"\n".join(line if _is_known(config, line) else b"" for line in damage.remains)
+
+
+def _is_known(config: Config, line: bytes) -> bool:
+    """Return whether a line is a comment, or begins as a directive or statement does."""
+    words = [decode(word).lower() for word in split_words(line) or ()]
+    if line.startswith(b"#") or not words:
+        return line.startswith(b"#")
+    if words[0] == "sentinel":
+        return len(words) > 2 and SYNONYMS.get(words[1], words[1]) in GLOBALS | PER_MASTER
+    return config.find(words[0]) is not None or words[0] in (*STATEMENTS, *DEPRECATED)
 
 
 class ConfigReader:
@@ -584,15 +634,21 @@ def _format_bool(value: bool) -> str:
 
 
 class ConfigFile:
-    """Writes the config file. The main thread and worker threads may call it, one at a time."""
+    """Writes the config file. The main thread and worker threads may call it, one at a time.
+
+    ``faults`` counts how often the file was found damaged, and ``last_fault`` describes that.
+    """
 
     def __init__(self, config: Config, files: Files) -> None:
         self.path = config.file
+        self.faults = 0
+        self.last_fault = ""
         self._config = config
         self._files = files
         self._lock = threading.Lock()
         self._saved = 0
         self._written = b""
+        self._set_aside: bytes | None = None  # the last damaged content
         self._lines: Sequence[Line] = ()  # of the last save
         self._values: Mapping[str, object] = {}  # of the directives, for `_directives`
         self._directives: list[Line] = []
@@ -620,12 +676,45 @@ class ConfigFile:
                 content = read_file(self.path, self._files)
             except FileNotFoundError:
                 content = b""
-            text = merge(self._config, content, lines, statement_subject, self._lines)
+            base = remove_checksums(content if content == self._written else self._repair(content))
+            text = add_checksums(merge(self._config, base, lines, statement_subject, self._lines))
             self._lines = lines
             if text != self._written or text != content:
                 replace_file(self.path, text, 0o644, self._files, self._warn)
-                self._written = text
+                self._written, self._set_aside = text, None
             self._saved = number
+
+    def _repair(self, content: bytes) -> bytes:
+        """Return the content to continue with, given one that this process has not written."""
+        damage = find_damage(content)
+        if self._written and (damage is not None or not content):
+            fault = "no content" if damage is None else damage.fault
+            self._keep_copy(content, fault, "The sentinel writes it again from memory.")
+            return self._written
+        if damage is None:
+            return content
+        self._keep_copy(content, damage.fault, DISCARDED)
+        try:
+            return _salvage(self._config, content)
+        except ConfigFileError:
+            return b""  # the file was still usable when it was read, so memory has all of it
+
+    def set_aside(self, fault: str) -> None:
+        """Keep a copy of the file, whose state is wrong although its checksums are right."""
+        with self._lock:
+            self._keep_copy(self._written, fault, DISCARDED)
+
+    def _keep_copy(self, content: bytes, fault: str, remedy: str) -> None:
+        if content == self._set_aside:
+            return  # a failed save is being repeated
+        self._set_aside = content
+        self.faults += 1
+        self.last_fault = f"{self.path} has {fault}"
+        outcome = "No copy of it can be kept."
+        with contextlib.suppress(OSError):
+            replace_file(f"{self.path}.damaged", content, 0o600, self._files)  # it has passwords
+            outcome = f"It is set aside as {self.path}.damaged."
+        self._config.warn(f"{self.path} is damaged: it has {fault}. {outcome} {remedy}")
 
     async def save_aside(self, lines: Sequence[Line], number: int) -> None:
         """Do what :meth:`save` does in a thread. Raises OSError."""

@@ -151,6 +151,14 @@ class SentinelDriver(Component):
             raise
         self._note_saved(number)
 
+    def discard_votes(self, fault: str) -> None:
+        """Set the file aside, and give up the votes. ``fault`` is what is wrong with them."""
+        self.file.set_aside(fault)
+        self.state.acceptor.voter = ""
+        self.state.acceptor.votes.clear()
+        self.state.catalogs.clear()
+        self.machine.save()
+
     def _hold_unsaved(self) -> None:
         """If the state is unsaved, hold back all requests sent from now on until it is saved."""
         machine = self.machine

@@ -64,7 +64,7 @@ class VoteCommands(Component):
             raise ReplyError(f"ERR SENTINEL SYNC-VOTE is malformed: {error}".encode()) from None
         driver = self._driver
         acceptor = self._acceptor
-        self._become_voter()
+        self._become_voter(request.refuted, request.shard)
         is_new_client = ctx.id not in self._runs
         acceptor.disconnect(self._runs.get(ctx.id, ""))
         self._runs[ctx.id] = request.report.run
@@ -97,7 +97,10 @@ class VoteCommands(Component):
         self._driver.machine.note_stall(decode_text(argv[2]), runaway, self._driver.now())
         return OK
 
-    def _become_voter(self) -> None:
+    def _become_voter(self, refuted: str, subject: str) -> None:
+        """Take a voter's ID if there is none, or if a node has refuted this one's votes."""
+        if refuted and refuted == self._acceptor.voter:
+            self._driver.discard_votes(f"a decision on {subject} that most sentinels deny")
         if not self._acceptor.voter:
             self._acceptor.voter = generate_id(self.engine.keyspace.random)
             self._acceptor.unsaved = True
@@ -119,7 +122,7 @@ class VoteCommands(Component):
         except ValueError as error:
             raise ReplyError(f"ERR SENTINEL SYNC-CATALOG is malformed: {error}".encode()) from None
         driver = self._driver
-        self._become_voter()
+        self._become_voter(request.refuted, f"the catalog {request.catalog}")
         acceptor = driver.state.catalogs.get(request.catalog) or CatalogAcceptor()
         epoch = acceptor.catalog.epoch
         vote = acceptor.handle(request)
@@ -133,7 +136,11 @@ class VoteCommands(Component):
         self._save_vote(ctx)
         is_open = self.engine.users.default.is_open and not find_control_secret(self.engine.config)
         voter = self._acceptor.voter
-        return encode(CatalogResponse(request.catalog, voter, vote, down, reports, is_open))
+        return encode(
+            CatalogResponse(
+                request.catalog, voter, vote, down, reports, is_open, request.unverified
+            )
+        )
 
     @GROUP.command(
         "sentinel|sync-sets",

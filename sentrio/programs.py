@@ -54,13 +54,18 @@ _CHILD_TITLES = {
 }
 
 
+def read_plain_file(config: Config) -> None:
+    """Read ``config.file``, which has no checksums. Raises ConfigFileError."""
+    config.read_file(config.file)
+
+
 class Program:
     """A program that runs a server: `sentrio node` or `sentrio sentinel`.
 
     ``name`` is its subcommand and ``title`` its name in --version. ``role`` is its initial role in
     the log. ``adjust`` sets defaults that differ from a node's. ``examine`` checks configuration
     statements (see `Config.statement_checks`). ``compose`` builds the server. ``mode`` returns the
-    mode for the banner and the process title.
+    mode for the banner and the process title. ``read_file`` reads ``Config.file``.
     """
 
     def __init__(
@@ -72,6 +77,7 @@ class Program:
         examine: Callable[[Statement], None],
         compose: Callable[[Config, Log, Clock, Network, Files], Server],
         mode: Callable[[Config], str],
+        read_file: Callable[[Config], None] = read_plain_file,
     ) -> None:
         self.name = name
         self.title = title
@@ -80,6 +86,7 @@ class Program:
         self.examine = examine
         self.compose = compose
         self.mode = mode
+        self.read_file = read_file
 
 
 def run_node(arguments: Sequence[str]) -> int:
@@ -110,7 +117,7 @@ def run_sentinel(arguments: Sequence[str]) -> int:
 
 def describe_sentinel() -> Program:
     """Return the program `sentrio sentinel`."""
-    from sentrio.sentinel import composition  # imported late, to save memory in nodes
+    from sentrio.sentinel import composition, config_file  # imported late, to save memory in nodes
 
     return Program(
         "sentinel",
@@ -120,6 +127,7 @@ def describe_sentinel() -> Program:
         refuse_modules,
         composition.compose,
         lambda config: "sentinel",
+        config_file.read_config,
     )
 
 
@@ -160,7 +168,7 @@ def run_program(program: Program, arguments: Sequence[str]) -> int:
     config = make_config()
     program.adjust(config)
     try:
-        read_configuration(config, arguments, early, program.examine)
+        read_configuration(config, arguments, early, program.examine, program.read_file)
         log = open_log(config, clock)
         restarts = process.Restarter(log)
         os.chdir(config.text("dir"))
@@ -207,6 +215,7 @@ def read_configuration(
     arguments: Sequence[str],
     log: Log,
     examine: Callable[[Statement], None],
+    read_file: Callable[[Config], None] = read_plain_file,
 ) -> None:
     """Read the config file, then standard input, then the options.
 
@@ -217,7 +226,7 @@ def read_configuration(
     rest = list(arguments)
     if rest and not rest[0].startswith("-"):
         config.file = str(Path(rest.pop(0)).absolute())
-        config.read_file(config.file)
+        read_file(config)
     from_input = False
     for place in (0, -1):
         if rest and rest[place] == "-":

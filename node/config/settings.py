@@ -18,6 +18,7 @@ from sentrio.node.config.replication import NO_SENTINELS
 from sentrio.node.config.special import OUTPUT_BUFFER_CLASSES
 from sentrio.node.config.syntax import decode, encode, options_text
 from sentrio.node.protocol.words import split_words
+from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.system.replacement import restore_file
 from sentrio.node.system.version import SENTRIO_VERSION
 
@@ -436,9 +437,9 @@ class Config:
 
     # Reading files and the command line
 
-    def read_file(self, path: str) -> None:
+    def read_file(self, path: str, files: Files = SYSTEM_FILES) -> None:
         """Read a config file. Raises UnreadableFile, or ConfigFileError for an invalid line."""
-        self._read_one(path, 0)
+        self._read_one(path, 0, files)
 
     def read_text(self, content: bytes, origin: str) -> None:
         """Read config lines from another source, such as standard input. Raises ConfigFileError."""
@@ -473,10 +474,10 @@ class Config:
         origin, before = self._locations.get(name, ("", 0))
         return origin != statement.origin and statement in self._statements[:before]
 
-    def _read_one(self, path: str, depth: int) -> None:
+    def _read_one(self, path: str, depth: int, files: Files = SYSTEM_FILES) -> None:
         full = os.path.join(self.text("dir"), path)  # noqa: PTH118 keeps a trailing slash
         try:
-            content = restore_file(full, warn=self.warn)
+            content = restore_file(full, files, self.warn)
         except OSError as error:
             raise UnreadableFile(path, error) from None
         self._read_lines(content, full, depth)

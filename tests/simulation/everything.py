@@ -26,6 +26,7 @@ from sentrio.node.replication.sync.stall_reporter import ThreadState
 from sentrio.node.server.server import Server
 from sentrio.node.system.log import Log
 from sentrio.sentinel import composition as sentinel
+from sentrio.sentinel.config_file import read_config
 from tests.simulation.clockwork import Result, run
 from tests.simulation.contents import describe_data
 from tests.simulation.machine import Machine
@@ -93,6 +94,12 @@ class Helper(Process):
     @property
     def is_running(self) -> bool:
         return self.up
+
+    def _read_config(self, config: Config) -> None:
+        if self.program == "router":
+            super()._read_config(config)
+        else:
+            read_config(config, self.files)
 
     def _compose(self, config: Config, log: Log, network: HostNetwork, seed: int) -> Server:
         compose = router.compose if self.program == "router" else sentinel.compose

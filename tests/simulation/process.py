@@ -276,10 +276,13 @@ class Process:
         config.adopt("dir", HOME)
         if CONFIG_FILE in self.disk.names:
             config.file = HOME + CONFIG_FILE
-            config.read_text(read_file(config.file, self.files), config.file)
+            self._read_config(config)
         config.read_options([word.encode() for word in self._list_options()])
         config.check()
         return config
+
+    def _read_config(self, config: Config) -> None:
+        config.read_text(read_file(config.file, self.files), config.file)
 
     async def _run(self) -> None:
         self.run_number += 1

@@ -26,7 +26,10 @@ CLUSTER_NAME: Final = "sentrio"
 CONFIG_NAME: Final = "sentinel.conf"
 STATE_NAME: Final = "sync-state.json"
 """The default of the nodes' `sync-state-file`."""
-VOTE_STATEMENTS: Final = (b"sentinel myid ", b"sentinel current-epoch ", b"sentinel sync-")
+VOTE_STATEMENTS: Final = (
+    *(b"sentinel myid ", b"sentinel current-epoch ", b"sentinel sync-"),
+    *(b"# Checksum of the votes:", b"# Checksum of the ID and epoch:"),
+)
 FAILOVER_TIMEOUT_MS: Final = 10_000
 """The sentinels' `failover-timeout`, in milliseconds."""
 
@@ -59,7 +62,8 @@ def prepare(folder: Path, plan: ClusterPlan) -> bool:
         home.mkdir(parents=True, exist_ok=True)
         path = home / CONFIG_NAME
         has_tls = bool(read_directive(path, b"tls-port"))
-        if not path.exists() or (read_password(path), has_tls) != (plan.password, plan.tls):
+        is_usable = bool(read_directive(path, b"port"))  # it may be missing, or damaged
+        if not is_usable or (read_password(path), has_tls) != (plan.password, plan.tls):
             content = describe(plan, address).encode() + _read_votes(path)
             replace_file(str(path), content, 0o600)  # for the password
     return has_lost_catalog
@@ -67,7 +71,9 @@ def prepare(folder: Path, plan: ClusterPlan) -> bool:
 
 def _read_votes(path: Path) -> bytes:
     """Return the lines of a config file that the sentinel cannot discover again."""
-    lines = path.read_bytes().splitlines(keepends=True) if path.exists() else []
+    content = path.read_bytes() if path.exists() else b""
+    # A zeroed block may have taken some of the votes, and their checksum too.
+    lines = [] if b"\0" in content else content.splitlines(keepends=True)
     return b"".join(line for line in lines if line.startswith(VOTE_STATEMENTS))
 
 

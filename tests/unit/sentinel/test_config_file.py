@@ -10,6 +10,7 @@ import pytest
 
 from sentrio.node.config import Config, ConfigFileError, make_config
 from sentrio.node.system.files import SYSTEM_FILES, Files
+from sentrio.sentinel.checksums import remove_checksums
 from sentrio.sentinel.config_file import ConfigFile, ConfigReader, format_state
 from sentrio.sentinel.machine.machine import is_ip
 from sentrio.sentinel.machine.state import (
@@ -79,8 +80,13 @@ def parse(path: Path, content: str) -> tuple[SentinelState, Config]:
     return state, config
 
 
+def read_without_checksums(path: Path) -> str:
+    return remove_checksums(path.read_bytes()).decode().lstrip("\n")
+
+
 def statements(path: Path) -> list[str]:
-    return [line for line in path.read_text().splitlines() if line.startswith("sentinel")]
+    lines = read_without_checksums(path).splitlines()
+    return [line for line in lines if line.startswith("sentinel")]
 
 
 def test_a_real_sentinels_file(tmp_path: Path) -> None:
@@ -102,7 +108,7 @@ def test_a_real_sentinels_file(tmp_path: Path) -> None:
     # It stays the same, except that unnecessary quotes are removed.
     file = ConfigFile(config, SYSTEM_FILES)
     file.save(file.draft(state), 1)
-    assert path.read_text() == REAL.replace('"127.0.0.1"', "127.0.0.1") + "\n"
+    assert read_without_checksums(path) == REAL.replace('"127.0.0.1"', "127.0.0.1") + "\n"
 
 
 def test_comments_and_foreign_lines_stay_where_they_are(tmp_path: Path) -> None:
@@ -118,7 +124,7 @@ def test_comments_and_foreign_lines_stay_where_they_are(tmp_path: Path) -> None:
         text.write("# added by hand\nsentinel of-the-future x y\n")
     file = ConfigFile(config, SYSTEM_FILES)
     file.save(file.draft(state), 1)
-    lines = path.read_text().splitlines()
+    lines = read_without_checksums(path).splitlines()
     expected = REAL.splitlines()
     assert lines[:5] == expected[:5]
     assert lines[5] == "sentinel monitor shop 127.0.0.1 36380 1"
@@ -361,7 +367,7 @@ def test_a_save_is_on_disk_when_it_returns(tmp_path: Path) -> None:
     assert len(files.log) == 3
     (tmp_path / "sentinel.conf").write_text("")
     file.save(file.draft(state), 3)
-    assert len(files.log) == 6
+    assert len(files.log) == 9  # the copy that is set aside, and the file
 
 
 def test_the_example_is_a_valid_file(tmp_path: Path) -> None:

@@ -16,6 +16,7 @@ from sentrio.node.system.log import Log
 from sentrio.node.system.network import SystemNetwork
 from sentrio.sentinel.commands import SentinelCommands
 from sentrio.sentinel.composition import compose, set_defaults
+from sentrio.sentinel.config_file import read_config
 from sentrio.sentinel.driver import SentinelDriver
 from sentrio.sentinel.resolver import HostResolver
 from tests.faulty import FaultyFiles
@@ -39,8 +40,9 @@ class Desk:
         config = make_config()
         set_defaults(config)
         config.file = str(path)
-        config.read_file(str(path))
+        read_config(config)
         log = Log(self.clock, path=str(self.log_path))
+        config.log_warnings(log.warning)
         self.server = compose(config, log, self.clock, SystemNetwork(), self.files)
         self.driver = find_component(self.server.engine.components, SentinelDriver)
         self.client = LocalClient(self.server.engine)

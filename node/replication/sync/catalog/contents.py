@@ -73,13 +73,11 @@ class Catalog:
         """Apply a decided batch, unless it is old or leaves a gap. Return what has changed."""
         if not batch.since <= self.epoch < batch.epoch:
             return {}
-        changes: Changes = {change.key: change.value for change in batch.changes}
+        changes = self._find_effect(batch)
         if batch.since:
             self._recent.append(batch)
         else:
-            changes = dict.fromkeys(self.entries) | changes
             self._recent.clear()
-        changes = {key: value for key, value in changes.items() if self.entries.get(key) != value}
         for key, value in changes.items():
             if value is None:
                 del self.entries[key]
@@ -87,6 +85,18 @@ class Catalog:
                 self.entries[key] = value
         self.epoch, self.voters = batch.epoch, batch.voters
         return changes
+
+    def have_same_effect(self, first: Batch, second: Batch) -> bool:
+        """Return whether two batches lead to the same copy, even if only one is a snapshot."""
+        if first.voters != second.voters:
+            return False
+        return first == second or self._find_effect(first) == self._find_effect(second)
+
+    def _find_effect(self, batch: Batch) -> Changes:
+        changes: Changes = {change.key: change.value for change in batch.changes}
+        if not batch.since:
+            changes = dict.fromkeys(self.entries) | changes
+        return {key: value for key, value in changes.items() if self.entries.get(key) != value}
 
 
 def _pack(changes: Mapping[str, str | None]) -> tuple[Change, ...]:

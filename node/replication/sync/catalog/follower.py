@@ -74,7 +74,7 @@ class CatalogFollower:
         catalog = self.catalog
         self._responses[sentinel] = (response, now)
         decided = self._proposer.receive(sentinel, response, now)
-        changes = {} if decided is None else self._learn(decided, response.vote.epoch)
+        changes = {} if decided is None else self._learn(decided)
         if response.vote.epoch >= catalog.epoch:
             self._lagging.pop(sentinel, None)
         elif self._lagging.get(sentinel) != response.vote.epoch:
@@ -89,13 +89,13 @@ class CatalogFollower:
             self.must_announce = True
         return changes
 
-    def _learn(self, batch: Batch, sentinel_epoch: int) -> Changes:
+    def _learn(self, batch: Batch) -> Changes:
         epoch = self.catalog.epoch
         changes = self.catalog.apply(batch)
         if self.catalog.epoch == epoch:
             return {}
         self._proposer = self._make_proposer()
-        if sentinel_epoch == epoch:
+        if all(each.vote.epoch <= epoch for each, _ in self._responses.values()):
             # A majority has accepted the batch, and no sentinel knows that yet.
             self._is_unannounced = True
             for sentinel in self.sentinels:
@@ -127,13 +127,15 @@ class CatalogFollower:
         is_new = proposer.advance(wanted, lambda _: True, now)
         is_behind = self.catalog.epoch < self._announced_epoch and now < self._announced_until
         due = self._polled_at + interval
-        if proposer.ballot is not None or self._is_unannounced:
+        is_proposing = proposer.ballot is not None or self._is_unannounced
+        is_verifying = bool(proposer.claims.unverified)
+        if is_proposing:
             due = min(due, self._polled_at + retry)
-        elif is_behind and not self._must_fetch:
+        elif (is_behind and not self._must_fetch) or is_verifying:
             due = min(due, max(self._polled_at, self._fetched_at) + retry)
         if is_new or now >= due:
             self._poll(now)
-            is_waiting = is_behind or proposer.ballot is not None or self._is_unannounced
+            is_waiting = is_behind or is_proposing or is_verifying
             due = now + min(interval, retry if is_waiting else interval)
         elif is_behind and self._must_fetch:
             self._fetch(now)
@@ -148,24 +150,33 @@ class CatalogFollower:
             self._request(sentinel)
 
     def _fetch(self, now: int) -> None:
-        """Ask one sentinel, since all nodes fetch at the same time."""
+        """Ask only two sentinels, since all nodes fetch at the same time."""
         self._fetched_at = now
         self._must_fetch = False
         answering = [name for name, (_, at) in self._responses.items() if at >= self._polled_at]
-        self._request(self._random.choice(answering or self.sentinels))
+        candidates = answering if len(answering) > 1 else self.sentinels
+        for sentinel in self._random.sample(candidates, min(2, len(candidates))):
+            self._request(sentinel)
 
     def _request(self, sentinel: str) -> None:
         catalog, proposer = self.catalog, self._proposer
         known = catalog.describe(self._lagging.get(sentinel, catalog.epoch))
         request = CatalogRequest(
-            self.id, self._node, known, proposer.ballot, proposer.proposal, self.report
+            self.id,
+            self._node,
+            known,
+            proposer.ballot,
+            proposer.proposal,
+            self.report,
+            proposer.claims.unverified,
+            proposer.claims.refuted,
         )
         self._send(sentinel, request)
 
     def _make_proposer(self) -> Proposer[Batch, CatalogResponse]:
         catalog = self.catalog
         base = catalog.describe(catalog.epoch) if catalog.epoch else None
-        return Proposer(base, self.sentinels, self._run, self._random)
+        return Proposer(base, self.sentinels, self._run, self._random, catalog.have_same_effect)
 
     # What the responses show.
 

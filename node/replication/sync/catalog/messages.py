@@ -40,6 +40,7 @@ class CatalogRequest:
     known       ends at the node's epoch, and has the changes that the sentinel is known to lack
     ballot      asks for a promise (phase 1 of Paxos)
     proposal    asks the sentinel to accept it as the next batch (phase 2)
+    unverified  see :mod:`..machine.corroboration`, also for ``refuted``
     """
 
     catalog: str
@@ -48,6 +49,8 @@ class CatalogRequest:
     ballot: Ballot | None = None
     proposal: Batch | None = None
     report: NodeReport | None = None
+    unverified: int = 0
+    refuted: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +62,7 @@ class CatalogResponse:
     down        the IDs of the nodes that the sentinel considers down
     reports     the recent ones of all nodes, with a promise
     is_open     the sentinel needs no password for this request
+    unverified  as in the request
     """
 
     catalog: str
@@ -67,3 +71,4 @@ class CatalogResponse:
     down: tuple[str, ...] = ()
     reports: tuple[NodeReport, ...] = ()
     is_open: bool = False
+    unverified: int = 0

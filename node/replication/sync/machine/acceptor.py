@@ -58,7 +58,9 @@ class Acceptor:
             self.unsaved = True
         self._reports[request.report.run] = (request.shard, request.report, now)
         reports = self.list_reports(request.shard, now)
-        return VoteResponse(request.shard, self.voter, vote, reports, monitored)
+        return VoteResponse(
+            request.shard, self.voter, vote, reports, monitored, None, request.unverified
+        )
 
     def disconnect(self, run: str) -> None:
         """Discard the report of a process whose connection has closed."""

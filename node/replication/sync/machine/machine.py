@@ -564,7 +564,13 @@ class SyncMachine:
             self._polled_at = now
             self._has_new_duplicate = False
             request = VoteRequest(
-                self.shard, self.record, self._report(), proposer.ballot, proposer.proposal
+                self.shard,
+                self.record,
+                self._report(),
+                proposer.ballot,
+                proposer.proposal,
+                proposer.claims.unverified,
+                proposer.claims.refuted,
             )
             for sentinel in self.settings.sentinels:
                 self._driver.send(sentinel, request)
@@ -615,6 +621,8 @@ class SyncMachine:
     def _poll_interval(self) -> int:
         """Return the milliseconds between two requests to the sentinels. 0: none are needed."""
         if self._proposer.ballot is not None or self.is_fenced or self._has_new_duplicate:
+            return FAST_POLL_MS
+        if self._proposer.claims.unverified:
             return FAST_POLL_MS
         if not self.settings.is_enabled:
             return FAST_POLL_MS if self._is_named() or self._must_announce() else 0

@@ -61,7 +61,8 @@ class VoteRequest:
     """A node's request. ``record`` is the newest one that it knows to be decided, if any.
 
     With a ``ballot``, it asks for a promise (phase 1 of Paxos). With a ``proposal`` as well, it
-    asks the sentinel to accept that as the next record (phase 2).
+    asks the sentinel to accept that as the next record (phase 2). For ``unverified`` and
+    ``refuted``, see :mod:`.corroboration`.
     """
 
     shard: str
@@ -69,6 +70,8 @@ class VoteRequest:
     report: Report
     ballot: Ballot | None = None
     proposal: Record | None = None
+    unverified: int = 0
+    refuted: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,6 +111,7 @@ class VoteResponse:
     monitored   the run ID (``run_id`` in INFO) of the master that it monitors under the shard's
                 name; "" if that is unknown, and None if it monitors no master of that name
     runaway     the last one that a master of the shard has reported
+    unverified  as in the request
     """
 
     shard: str
@@ -116,3 +120,4 @@ class VoteResponse:
     reports: tuple[Report, ...]
     monitored: str | None = None
     runaway: Runaway | None = None
+    unverified: int = 0

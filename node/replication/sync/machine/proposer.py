@@ -7,28 +7,18 @@ shard again while any sentinel remembers it.
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Callable
 from random import Random
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Final, Generic, TypeVar
 
+from sentrio.node.replication.sync.machine.corroboration import Corroboration, Response
 from sentrio.node.replication.sync.machine.messages import Ballot, D, Report, Vote, VoteResponse
 from sentrio.node.replication.sync.machine.record import Record
 
 MAX_BACKOFF_MS: Final = 50  # after another node's higher ballot; doubles with each
 MAX_BACKOFF_DOUBLINGS: Final = 5
 RESPONSE_VALIDITY_MS: Final = 1_000  # for the reports and the monitored master in a response
-
-
-class Response(Protocol):
-    """A sentinel's response."""
-
-    @property
-    def voter(self) -> str:
-        """The sentinel's ID."""
-
-    @property
-    def vote(self) -> Vote[Any]:
-        """What the sentinel stores."""
 
 
 R = TypeVar("R", bound=Response)
@@ -43,9 +33,15 @@ class Proposer(Generic[D, R]):
     """
 
     def __init__(
-        self, base: D | None, sentinels: tuple[str, ...], run: str, random: Random
+        self,
+        base: D | None,
+        sentinels: tuple[str, ...],
+        run: str,
+        random: Random,
+        is_same: Callable[[D, D], bool] = operator.eq,
     ) -> None:
         self.base = base
+        self.claims = Corroboration(base, is_same)
         self.sentinels = sentinels  # the configured addresses
         self.ballot: Ballot | None = None
         self.proposal: D | None = None
@@ -65,8 +61,9 @@ class Proposer(Generic[D, R]):
         """Process a response. Return the record that it shows to be decided after ``base``."""
         vote: Vote[D] = response.vote
         epoch = 0 if self.base is None else self.base.epoch
-        if vote.epoch != epoch:
-            return vote.record if vote.epoch > epoch else None
+        claimed = self.claims.receive(sentinel, response, self.sentinels, now)
+        if claimed is not None or vote.epoch != epoch:
+            return claimed
         self._responses[sentinel] = (response, now)
         if vote.accepted and self._has_quorum(lambda other: other.accepted == vote.accepted):
             return vote.proposal

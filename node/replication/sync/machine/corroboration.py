@@ -1,0 +1,104 @@
+"""When a node believes a sentinel that reports a later decision than the node knows.
+
+One sentinel's word is not enough, since its state may be damaged, and a false record or catalog
+makes nodes delete data. A *claim* counts as soon as a second sentinel has learned or accepted the
+same value, which is the usual case.
+
+Otherwise the claim is unverified, and the node asks all sentinels again. Whatever has been decided
+was accepted by a majority of the voters. So if a majority then knows nothing of it, the claim is
+refuted, and its sentinel is told to give up its state.
+
+A true claim may be neither corroborated nor refuted, if the other sentinel that accepted it is
+lost. It counts once all sentinels have answered, or most have and ``MAX_UNVERIFIED_MS`` is over.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, Generic, Protocol
+
+from sentrio.node.replication.sync.machine.messages import D, Vote
+
+MAX_UNVERIFIED_MS: Final = 2_000
+
+
+class Response(Protocol):
+    """A sentinel's response."""
+
+    @property
+    def voter(self) -> str:
+        """The sentinel's ID."""
+
+    @property
+    def vote(self) -> Vote[Any]:
+        """What the sentinel stores."""
+
+    @property
+    def unverified(self) -> int:
+        """The request's ``unverified``, which shows that the response is later than that claim."""
+
+
+class Corroboration(Generic[D]):
+    """Judges the claims of decisions after ``base``. ``is_same`` compares two values of an epoch.
+
+    Requests carry ``unverified``, the epoch of the claim in question or 0, and ``refuted``, the ID
+    of a sentinel whose claim is false or "".
+    """
+
+    def __init__(self, base: D | None, is_same: Callable[[D, D], bool]) -> None:
+        self.unverified = 0
+        self.refuted = ""
+        self._base = base
+        self._is_same = is_same
+        self._claimed_at = 0
+        self._responses: dict[str, Response] = {}  # the last ones, by address
+
+    def receive(
+        self, sentinel: str, response: Response, sentinels: tuple[str, ...], now: int
+    ) -> D | None:
+        """Process a response from one of the configured addresses. Return a claim that counts."""
+        self._responses[sentinel] = response
+        epoch = 0 if self._base is None else self._base.epoch
+        responses = [each for name, each in self._responses.items() if name in sentinels]
+        claims = [r for r in responses if r.vote.epoch > epoch and r.voter != self.refuted]
+        claims.sort(key=lambda claim: claim.vote.epoch)
+        for claim in reversed(claims):
+            value: D = claim.vote.record  # type: ignore[assignment]
+            if any(r.voter != claim.voter and self._supports(r, value) for r in responses):
+                return value
+        if not claims:
+            self.unverified = 0
+            return None
+        if claims[0].vote.epoch != self.unverified:
+            self.unverified, self._claimed_at = claims[0].vote.epoch, now
+        answers = [r for r in responses if r.unverified == self.unverified or r in claims]
+        if self._is_refuted(answers):
+            self.refuted, self.unverified = claims[0].voter, 0
+            return None
+        if len({each.voter for each in claims if each.vote.epoch == self.unverified}) > 1:
+            return None  # two sentinels contradict each other
+        # A sentinel of an earlier version answers without `unverified`.
+        is_overdue = now - self._claimed_at >= MAX_UNVERIFIED_MS and 2 * len(responses) > len(
+            sentinels
+        )
+        is_answered = len(answers) == len(sentinels) and len(claims) == 1
+        return claims[0].vote.record if is_answered or is_overdue else None
+
+    def _supports(self, response: Response, claimed: D) -> bool:
+        return any(
+            value is not None and value.epoch == claimed.epoch and self._is_same(value, claimed)
+            for value in (response.vote.record, response.vote.proposal)
+        )
+
+    def _is_refuted(self, answers: list[Response]) -> bool:
+        base = self._base
+        if base is None:
+            return False
+        # If other voters may have been decided on, they may have gone on without these.
+        denying = {
+            each.voter
+            for each in answers
+            if each.vote.epoch <= base.epoch
+            and (each.vote.proposal is None or each.vote.proposal.voters == base.voters)
+        }
+        return 2 * len(denying.intersection(base.voters)) > len(base.voters)

@@ -1,0 +1,169 @@
+"""Checksums of the state in a sentinel's config file, and what can be kept of a damaged file.
+
+The state falls into *parts*: the votes, the ID with the current epoch, and for each monitored name
+the master's address, the epochs and the discovered servers. Each part has a checksum over all its
+lines, in any order. No other line is covered, so operators can edit those. The checksums are
+comments at the top of the file, where they survive a truncation.
+
+Redis's sentinels keep comments when they change the state. So the checksums count only while they
+are followed by ``MARKER``, a statement without effect that any other program's rewrite replaces.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import Final
+from zlib import crc32
+
+from sentrio.node.config.rewriting import SIGNATURE
+from sentrio.node.config.syntax import decode
+
+MARKER: Final = b'sentinel current-epoch "00"'
+NOTICE: Final = b"# To edit the sentinel's state by hand, delete the next line."
+CHECKSUM: Final = re.compile(rb". Checksum of (.*): (\S*)")
+ACCESS: Final = re.compile(rb". Access depends on:(.*)")
+VOTES: Final = b"the votes"
+IDENTITY: Final = b"the ID and epoch"
+
+PARTS: Final = {
+    **dict.fromkeys((b"sync-voter", b"sync-vote", b"sync-catalog"), VOTES),
+    **dict.fromkeys((b"myid", b"current-epoch"), IDENTITY),
+}
+PER_NAME: Final = frozenset(
+    (
+        *(b"monitor", b"config-epoch", b"leader-epoch"),
+        *(b"known-replica", b"known-sentinel", b"known-cluster-node"),
+    )
+)
+# Without one of these, a sentinel may be open to anyone.
+ACCESS_DIRECTIVES: Final = frozenset(
+    (b"aclfile", b"bind", b"include", b"port", b"requirepass", b"tls-port", b"user")
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Damage:
+    """What is wrong with a file.
+
+    fault       for a message, such as "a wrong checksum of the votes"
+    remains     the file's lines. Those that cannot be trusted are empty.
+    lost        the directives that limited the access, and that are not among the remains
+    """
+
+    fault: str
+    remains: list[bytes]
+    lost: list[str]
+
+
+def add_checksums(content: bytes) -> bytes:
+    """Return a file's content with checksums. It must have none yet."""
+    lines = content.split(b"\n")
+    header = [b"# Checksum of %b: %b" % each for each in _compute_checksums(lines).items()]
+    access = b" ".join([b"# Access depends on:", *_list_access(lines)])
+    return b"\n".join([*header, access, NOTICE, MARKER, b"", content.lstrip(b"\n")])
+
+
+def remove_checksums(content: bytes) -> bytes:
+    """Return a file's content without the lines that :func:`add_checksums` adds."""
+    return b"\n".join(line for line in content.split(b"\n") if not _is_header(line.strip()))
+
+
+def find_damage(content: bytes) -> Damage | None:
+    """Return what is wrong with a file's content, or None. One without checksums may be intact.
+
+    >>> content = add_checksums(b"port 26379\\nsentinel sync-voter 1\\n")
+    >>> find_damage(content.replace(b"26379", b"26380")) is None
+    True
+    >>> find_damage(content.replace(b"voter 1", b"voter 3")).fault
+    'a wrong checksum of the votes'
+    """
+    lines = [line.strip(b" \t\r") for line in content.split(b"\n")]
+    has_zeros = b"\0" in content
+    header = [line for line in lines if _is_header(line)]
+    has_marker = any(map(_is_marker, header))
+    is_rewritten = not has_marker and (not header or b"sentinel myid " in content)
+    if is_rewritten and not has_zeros:
+        return None
+    intact = [b"" if b"\0" in line or line in header else line for line in lines]
+    written = {found[1]: found[2] for line in header if (found := CHECKSUM.fullmatch(line))}
+    computed = _compute_checksums(intact)
+    # A name of which no line is left has been removed by an operator.
+    wrong = [
+        part
+        for part, checksum in computed.items()
+        if written.get(part, b"" if part in (VOTES, IDENTITY) else checksum) != checksum
+    ]
+    if wrong:
+        fault = f"a wrong checksum of {' and of '.join(map(decode, wrong))}"
+    elif has_zeros or any(map(_is_garbled, lines)):
+        fault = "zero bytes" if has_zeros else "a garbled line"
+    else:
+        return None
+    wrong += [part for part in computed if part not in written]  # its name may be damaged
+    remains = [b"" if _is_distrusted(line, wrong) else line for line in intact]
+    remains[-1] = b""  # without a line break, it has been cut off
+    needed = next((found[1].split() for line in header if (found := ACCESS.fullmatch(line))), None)
+    if needed is None:
+        needed = [*ACCESS_DIRECTIVES] if b"\0\0" in content or not has_marker else []
+    lost = ACCESS_DIRECTIVES.intersection(needed).difference(_list_access(remains))
+    return Damage(fault, remains, sorted(map(decode, lost)))
+
+
+def _is_header(line: bytes) -> bool:
+    is_comment = line[1:].startswith(NOTICE[1:]) or CHECKSUM.match(line) or ACCESS.match(line)
+    return bool(is_comment) or _is_marker(line)
+
+
+def _is_garbled(line: bytes) -> bool:
+    """Return whether a line was once the marker, a comment of the sentinel's own, or empty."""
+    if line.startswith(b"#") or line == MARKER:
+        return False
+    return len(line) == 1 or _is_header(line) or line.endswith(SIGNATURE[1:])
+
+
+def _is_marker(line: bytes) -> bool:
+    """Return whether a line is the marker, even if one of its bytes has changed."""
+    if abs(len(line) - len(MARKER)) > 1:
+        return False
+    return sum(a != b for a, b in zip(line.ljust(len(MARKER)), MARKER, strict=False)) <= 1
+
+
+def _find_part(line: bytes) -> tuple[bytes, bytes]:
+    """Return the part to which a line belongs, or b"", and the text that the checksum covers."""
+    words = line.split(None, 3)
+    if len(words) < 3 or words[0].lower() != b"sentinel":
+        return b"", b""
+    words[1] = words[1].lower()
+    if words[1] not in PER_NAME:
+        return PARTS.get(words[1], b""), line
+    name = words[2].strip(b'"').partition(b"/")[0]  # a cluster's name stands for its shards
+    without_quorum = b" ".join(line.split()[:5]) if words[1] == b"monitor" else line
+    return b"the state of " + name, without_quorum
+
+
+def _compute_checksums(lines: list[bytes]) -> dict[bytes, bytes]:
+    sums = {VOTES: 0, IDENTITY: 0}
+    for line in lines:
+        part, text = _find_part(line)
+        if part:
+            sums[part] = sums.get(part, 0) + crc32(text)
+    return {part: b"%08x" % (total & 0xFFFFFFFF) for part, total in sums.items()}
+
+
+def _is_distrusted(line: bytes, wrong: list[bytes]) -> bool:
+    if line.startswith(b"sentinel myid ") and VOTES in wrong:
+        return True
+    # The address stays, but without its config epoch the other sentinels' address prevails.
+    return _find_part(line)[0] in wrong and not line.startswith(b"sentinel monitor ")
+
+
+def _list_access(lines: list[bytes]) -> list[bytes]:
+    names = set()
+    for line in lines:
+        words = line[:64].lower().split()
+        if words and (words[0] != b"user" or (b"default" in words[1:2] and b"nopass" not in words)):
+            names.add(words[0])
+    if b"requirepass" in names:
+        names.discard(b"user")  # a rewrite adds the same password as a rule
+    return sorted(ACCESS_DIRECTIVES.intersection(names))
