@@ -40,9 +40,10 @@ from sentrio.node.persistence.aof_directory import AofDirectory
 from sentrio.node.persistence.aof_loader import AofLoader
 from sentrio.node.persistence.aof_manifest import Manifest, temporary_incremental_name
 from sentrio.node.persistence.aof_position import ReplicationPosition
-from sentrio.node.persistence.aof_rewriter import encode_timestamp, write_base
+from sentrio.node.persistence.aof_rewriter import write_base
 from sentrio.node.persistence.aof_writer import ALWAYS, POLICIES, SECOND_NS, AofWriter
 from sentrio.node.persistence.child import KIND_REWRITE, ChildExit, ForkChild
+from sentrio.node.persistence.damage import DamagedFile
 from sentrio.node.persistence.loading import Loading
 from sentrio.node.persistence.misconf import reject_writes
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
@@ -50,6 +51,7 @@ from sentrio.node.server.barriers import BARRIER_AOF, BARRIER_DEBUG_SLEEP
 from sentrio.node.server.server import LoadFailed, ShutdownRequest, ShutdownTooEarly
 from sentrio.node.services.diagnostics.debugging import leading_integer
 from sentrio.node.system.files import explain
+from sentrio.node.system.set_aside import set_aside
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -64,6 +66,9 @@ WAIT_REWRITE: Final = 2  # enabled, but its first base has not been written yet
 # Consecutive failures after which automatic rewrites are delayed.
 REWRITE_LIMIT_FAILURES: Final = 3
 MAX_REWRITE_DELAY_MINUTES: Final = 60
+
+TIMESTAMP_DIRECTIVES: Final = ("aof-timestamp-enabled", "sync-replication")
+"""Each of these has the log's batches dated."""
 
 IN_PROGRESS: Final = b"ERR Background append only file rewriting already in progress"
 LOAD_FAILED: Final = b"ERR Error trying to load the AOF files, check server logs."
@@ -98,7 +103,7 @@ class AppendOnlyFile(Component):
         self._loading = loading
         self._name = self._config.text("appendfilename")
         self.directory = AofDirectory(
-            server.files, server.log, self._name, self._config.text("appenddirname")
+            server.files, server.clock, server.log, self._name, self._config.text("appenddirname")
         )
         # OFF, ON or WAIT_REWRITE.
         self.state = OFF
@@ -116,6 +121,9 @@ class AppendOnlyFile(Component):
             on_change=self._guard_writes,
             on_recovery=self.schedule,
         )
+        self._open_path = ""  # of the writer's file, under the name that the manifest has
+        self.writer.on_progress.append(self._record_length)
+        self.was_missing = False  # the log is enabled, and there was none to load at start
         self.engine.command_log.file_buffers.append(lambda: self.writer.buffered)
         # Called with the replication ID and offset of the log that was loaded at start, if it
         # names them.
@@ -138,15 +146,13 @@ class AppendOnlyFile(Component):
         )
         self._delay_minutes = 0  # the current delay after repeated failures; doubles each time
         self._next_try_ns = 0  # monotonic end of that delay; 0: no delay is running
-        self._last_timestamp = 0  # the last timestamp in the log, Unix seconds
         # The command log's callback for each change. Attached only while the AOF is being written.
         self._reader: Reader = self.writer.buffer.append
         self._flush_sleep_seconds = 0.0  # seconds to sleep before each write, for tests
         self._wants_group_commit = False
         self._guarding = False  # whether `guard` is installed in the engine
-        self._config.on_change(
-            ("appendfsync", "no-appendfsync-on-rewrite", "aof-timestamp-enabled"), self.configure
-        )
+        self._config.on_change(("appendfsync", "no-appendfsync-on-rewrite"), self.configure)
+        self._config.on_change(TIMESTAMP_DIRECTIVES, self.configure)
         self._config.on_change("appendonly", self._apply_appendonly)
         loading.sources.insert(0, self.load)
         self.configure()
@@ -156,18 +162,23 @@ class AppendOnlyFile(Component):
         config = self._config
         self.writer.policy = POLICIES[config.text("appendfsync")]
         self.writer.skip_sync_during_child = config.boolean("no-appendfsync-on-rewrite")
-        reader = self.writer.buffer.append
+        self.writer.writes_timestamps = any(map(config.boolean, TIMESTAMP_DIRECTIVES))
         if self.state != OFF:
             self._update_group_commit()
-        self._set_reader(
-            self._append_with_timestamp if config.boolean("aof-timestamp-enabled") else reader
-        )
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
 
     async def run(self) -> None:
-        await self.writer.run_worker()
+        try:
+            await self.writer.run_worker()
+        finally:
+            self.directory.lengths.close()
+
+    def _record_length(self, is_final: bool = False) -> None:
+        if self.state == ON and self.writer.is_open:
+            length = self.writer.durable_length
+            self.directory.lengths.note(self._open_path, length, is_final=is_final)
 
     @property
     def durable_offset(self) -> int:
@@ -175,21 +186,6 @@ class AppendOnlyFile(Component):
         return self.writer.durable_offset if self.state == ON else -1
 
     # The command log.
-
-    def _set_reader(self, reader: Reader) -> None:
-        """Set the command log callback, and swap it in if the previous one is attached."""
-        log = self.engine.command_log
-        if self._reader in log.readers and reader != self._reader:
-            log.detach(self._reader)
-            log.attach(reader)
-        self._reader = reader
-
-    def _append_with_timestamp(self, wire: bytes) -> None:
-        now = self.engine.keyspace.now // 1000
-        if now > self._last_timestamp:
-            self._last_timestamp = now
-            self.writer.buffer.append(encode_timestamp(now))
-        self.writer.buffer.append(wire)
 
     def _attach(self) -> None:
         if self._reader not in self.engine.command_log.readers:
@@ -217,32 +213,50 @@ class AppendOnlyFile(Component):
     async def load(self) -> bool:
         """Load the log at start and open it for appending; return False if it is disabled.
 
-        A manifest that cannot be parsed aborts startup in either case. Raises LoadFailed.
+        A damaged log is replaced by a new one with the data before the damage, if the server may
+        start with those. A manifest that cannot be parsed aborts startup even if the log is
+        disabled. Raises LoadFailed.
         """
         directory = self.directory
         directory.set_parent(self._config.text("dir"))
-        directory.read()
-        if not self._config.boolean("appendonly"):
-            return False
+        is_enabled = self._config.boolean("appendonly")
+        damaged: list[str] = []
+        try:
+            directory.read()
+            if not is_enabled:
+                return False
+            await self._replay()
+        except DamagedFile as damage:
+            if not is_enabled:
+                self._log.warning(f"{damage} Remove {directory.path} if it is no longer needed.")
+                raise
+            if not self._loading.admit_damage(damage):
+                raise
+            damaged = directory.abandon()
+        self._open_at_start()
+        for path in damaged:
+            set_aside(path, self._files, self._clock.wall(), self._log.warning)
+        return True
+
+    async def _replay(self) -> None:
+        """Load the files that the manifest lists. Raises DamagedFile and LoadFailed."""
+        directory = self.directory
         started = self._clock.monotonic_ns()
         directory.upgrade_single_file()
         manifest = directory.manifest
-        if not manifest.is_empty:
-            loader = AofLoader(
-                self.engine, self._loading, self._files, self._log, directory.path, self._name
-            )
-            sizes = loader.measure(manifest)
-            if any(sizes.values()):
-                truncate = self._config.boolean("aof-load-truncated")
-                await loader.load(manifest, sizes, truncate)
-                if loader.position is not None:
-                    for notify in self.on_position:
-                        notify(*loader.position)
-                self.base_size = sizes[manifest.base.name] if manifest.base is not None else 0
-            taken = (self._clock.monotonic_ns() - started) / 1e9
-            self._log.notice(f"DB loaded from append only file: {taken:.3f} seconds")
-        self._open_at_start()
-        return True
+        if manifest.is_empty:
+            self.was_missing = True
+            return
+        loader = AofLoader(self.engine, self._loading, self._files, self._log, directory)
+        try:
+            await loader.load(self._config.boolean("aof-load-truncated"))
+        finally:
+            if loader.position is not None:
+                for notify in self.on_position:
+                    notify(*loader.position)
+        self.base_size = directory.file_size(manifest.base.name) if manifest.base else 0
+        taken = (self._clock.monotonic_ns() - started) / 1e9
+        self._log.notice(f"DB loaded from append only file: {taken:.3f} seconds")
 
     def _open_at_start(self) -> None:
         """Open the last incremental file, or create a new log. Raises LoadFailed."""
@@ -273,7 +287,10 @@ class AppendOnlyFile(Component):
         log.notice(f"{'Opening' if existed else 'Creating'} AOF incr file {name} on server start")
         self.writer.size = sum(directory.file_size(file.name) for file in manifest.files)
         self.writer.open(descriptor, offset)
+        self._open_path = directory.path_of(name)
         self.state = ON
+        if offset:
+            self.writer.sync_now()  # the previous process may not have done that
         self._attach()
         self._remove_history()
 
@@ -381,6 +398,7 @@ class AppendOnlyFile(Component):
                 files.close(descriptor)
                 return False
         self.writer.open(descriptor, 0)
+        self._open_path = self.directory.path_of(name)
         if manifest is not None and self._config.boolean("sync-replication"):
             # The new base will lack the position, by which members are compared after a crash.
             self.writer.annotate()
@@ -481,6 +499,7 @@ class AppendOnlyFile(Component):
                 )
                 self.directory.remove(self.directory.path_of(base.name))
                 return False
+            self._open_path = self.directory.path_of(moved)
             log.notice(f"Successfully renamed the temporary AOF incr file {temporary} into {moved}")
         else:
             manifest.retire_incremental(keep_last=self.state == ON)
@@ -551,6 +570,7 @@ class AppendOnlyFile(Component):
         self.writer.flush(force=True)
         self._detach()
         self.writer.close()
+        self.directory.lengths.close()
         if waiting:
             self.directory.remove(self.directory.path_of(temporary_incremental_name(self._name)))
         self.scheduled = False
@@ -583,16 +603,15 @@ class AppendOnlyFile(Component):
             if self.state == OFF:
                 directory.set_parent(self._config.text("dir"))
                 directory.read()
-            manifest = directory.manifest
-            if manifest.is_empty:
+            if directory.manifest.is_empty:
                 self._log.warning(f"DEBUG LOADAOF finds no AOF in {directory.path}.")
                 raise LoadFailed
-            loader = AofLoader(
-                self.engine, self._loading, self._files, self._log, directory.path, self._name
-            )
-            sizes = loader.measure(manifest)
-            self._loading.replace_blocking(loader.load(manifest, sizes, truncate=False))
-        except LoadFailed:
+            loader = AofLoader(self.engine, self._loading, self._files, self._log, directory)
+            loader.check_presence()
+            self._loading.replace_blocking(loader.load(truncate=False))
+        except LoadFailed as error:
+            if isinstance(error, DamagedFile):
+                self._log.warning(str(error))
             raise ReplyError(LOAD_FAILED) from None
         self._log.warning("Append Only File loaded by DEBUG LOADAOF")
         return OK
@@ -692,6 +711,7 @@ class AppendOnlyFile(Component):
             self._kill_child()
         self.writer.annotate()
         self.writer.finish()
+        self._record_length(is_final=True)
 
     # INFO.
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import time
 from pathlib import Path
 
@@ -129,8 +130,15 @@ def wire(*argv: str) -> bytes:
 
 
 def names(folder: Path) -> list[str]:
-    return sorted(path.name for path in (folder / "appendonlydir").iterdir())
+    """Return the names of the files that Redis would have, too."""
+    paths = (folder / "appendonlydir").iterdir()
+    return sorted(path.name for path in paths if path.suffix != ".synced")
+
+
+def read_raw(folder: Path, name: str) -> bytes:
+    return (folder / "appendonlydir" / name).read_bytes()
 
 
 def content(folder: Path, name: str) -> bytes:
-    return (folder / "appendonlydir" / name).read_bytes()
+    """Return a file of the log without its checksums."""
+    return re.sub(rb"(?m)^(#CRC:|# checksum ).*\n", b"", read_raw(folder, name))
