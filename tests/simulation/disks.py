@@ -7,7 +7,7 @@ from typing import Final, TextIO
 
 import trio
 
-from tests.simulation.everything import Simulation, simulate
+from tests.simulation.everything import Helper, Simulation, simulate
 from tests.simulation.trace import Trace
 from tests.workload.damage import DamageWorkload, OneShard
 
@@ -17,7 +17,6 @@ SYNC_FAULT_SEED: Final = 6
 
 async def _disturb_syncs(simulation: Simulation, workload: DamageWorkload) -> None:
     shard, draw = workload.shard, workload.shard.draw
-    await workload.prepare()
     victim = draw.choice(simulation.processes)
     seconds = draw.uniform(0.5, 6)
     async with trio.open_nursery() as nursery:
@@ -46,8 +45,11 @@ def run_disks(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
         draw = random.Random(seed)
         persistence = draw.choice(["always", "everysec"])
         workload = DamageWorkload(OneShard(simulation, draw, persistence, draw.random() < 0.5))
+        master = await workload.prepare()
+        for process in simulation.processes:
+            process.may_refuse_config = isinstance(process, Helper)
         if seed % SYNC_FAULT_SEED:
-            await workload.run()
+            await workload.run(master)
         else:
             await _disturb_syncs(simulation, workload)
         return dict(workload.counts)

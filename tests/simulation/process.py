@@ -10,7 +10,7 @@ from typing import Final
 
 import trio
 
-from sentrio.node.config import Config, make_config
+from sentrio.node.config import Config, ConfigFileError, make_config
 from sentrio.node.engine.engine import Engine
 from sentrio.node.replication.sync.stall_reporter import ThreadState
 from sentrio.node.server.server import LoadFailed, Server
@@ -121,6 +121,7 @@ class Process:
         self.server: Server | None = None
         self.run_number = 0
         self.fault = ""  # a fault of the server itself, which must never have one
+        self.may_refuse_config = False  # its config file may be damaged
         self.clock_rate = 1.0  # from the next start on
         self.clock: VirtualClock
         self.files: DiskFiles
@@ -258,7 +259,12 @@ class Process:
             self._wanted = trio.Event()
             self.network.silence(self.host, False)
             with trio.CancelScope() as self._scope:
-                await self._run()
+                try:
+                    await self._run()
+                except ConfigFileError as error:
+                    if not self.may_refuse_config:
+                        raise
+                    self.note(f"does not start: {error}")
 
     def _compose(self, config: Config, log: Log, network: HostNetwork, seed: int) -> Server:
         """Return the server that is to run, with ``clock`` and ``files``."""

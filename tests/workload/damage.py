@@ -148,14 +148,15 @@ class DamageWorkload:
                 await trio.sleep(self._draw.random() * shard.platform.timeout)
         return master
 
-    async def run(self, file: str = "", damage: str = "", stop: str = "", victim: str = "") -> None:
+    async def run(
+        self, master: Process, file: str = "", damage: str = "", stop: str = "", victim: str = ""
+    ) -> None:
         """Run with a fault that the seed draws, or that the arguments name. Raises Broken.
 
         ``file`` is the end of a file's name. ``victim`` is "master", "replica", "sentinel", or
         "nodes" for all of those. A named victim is stopped together with all other servers.
         """
         shard, draw = self.shard, self._draw
-        master = await self.prepare()
         replicas = [node for node in shard.nodes if node is not master]
         choices = {
             "master": [master],
@@ -178,15 +179,15 @@ class DamageWorkload:
             await shard.insist(shard.find_whole_master)
             self.may_lose = not has_good_copy
             await self._stop(stopped, stop)
-            is_gone = [self._damage(each, file, damage) for each in victims]
+            for process in victims:
+                self._damage(process, file, damage)
             for process in draw.sample(stopped, len(stopped)):
-                if process in victims and victim == "sentinel" and is_gone[0]:
-                    shard.start_sentinel(process, master)
-                else:
+                files, folder = process.open_disk()
+                if CONFIG_FILE in files.list_folder(folder):
                     process.start()
             self.counts["with a good copy" if has_good_copy else "without a good copy"] += 1
             await shard.insist(partial(self._await_service, has_good_copy))
-            await shard.insist(shard.find_whole_master)
+            await shard.insist(self._await_whole)
             nursery.cancel_scope.cancel()
         await self.verify(has_good_copy)
 
@@ -247,8 +248,7 @@ class DamageWorkload:
             else:
                 process.crash(power=stop == "power")
 
-    def _damage(self, process: Process, ending: str, damage: str) -> bool:
-        """Damage one of a server's files, and return whether the file is gone."""
+    def _damage(self, process: Process, ending: str, damage: str) -> None:
         draw = self._draw
         files, folder = process.open_disk()
         paths = [f"{folder}/{CONFIG_FILE}"]
@@ -268,7 +268,6 @@ class DamageWorkload:
             files.fsync(descriptor)
             files.close(descriptor)
         files.sync_folder(path.rpartition("/")[0])
-        return content is None
 
     # Checks.
 
@@ -282,6 +281,22 @@ class DamageWorkload:
             self.counts["accepted losses"] += 1
             await shard.call(best, "FAILOVER", "ACCEPT-LOSS")
         await shard.find_serving_master(shard.nodes)
+
+    async def _await_whole(self) -> None:
+        """Raise NotYet until all servers take part. Install a sentinel again if it cannot run.
+
+        Its file is also its configuration, which nothing but the operator can supply.
+        """
+        shard = self.shard
+        master = await shard.find_serving_master(shard.nodes)
+        for sentinel in shard.sentinels:
+            if not sentinel.is_running:
+                self.counts["sentinels installed again"] += 1
+                files, folder = sentinel.open_disk()
+                with contextlib.suppress(FileNotFoundError):
+                    files.remove(f"{folder}/{CONFIG_FILE}")
+                shard.start_sentinel(sentinel, master)
+        await shard.find_whole_master()
 
     def _is_stopped(self, reports: list[dict[str, str]]) -> bool:
         if any(report.get("sync_lacks_good_copy") == "1" for report in reports):
