@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 import statistics
 import subprocess
 import time
@@ -13,6 +14,7 @@ from typing import Final
 import psutil
 
 from bench.benchmark import (
+    SizeOption,
     benchmark,
     count_option,
     report_progress,
@@ -21,6 +23,8 @@ from bench.benchmark import (
 )
 from bench.load import (
     FIFTY_CLIENTS,
+    ONE_CLIENT,
+    PIPELINED,
     SET,
     compare,
     measure,
@@ -45,9 +49,11 @@ TIMEOUT: Final = 600.0
 STALL_LIMIT: Final = 100.0  # ms
 # Limits of our figures beside Redis's.
 SLOWER: Final = 1.0  # seconds
+SLOWER_REPLAY: Final = 0.7
 SLOWER_REWRITE: Final = 1.2
 LARGER: Final = 2.0  # memory
 MIN_WRITE_RATIO: Final = 0.9  # requests/s
+MAX_WRITE_COST: Final = 1.05  # processor time, beside an earlier build
 
 _LOADED: Final = re.compile(r"DB loaded from (?:disk|append only file): ([0-9.]+) seconds")
 
@@ -93,15 +99,21 @@ DATA: Final[tuple[tuple[str, Callable[[int], Requests], int], ...]] = (
     ),
     rounds_option(3),
     seconds_option(2.5),
+    SizeOption("--baseline", "", "", "The command that starts a node of an earlier build."),
     needs=["redis-benchmark"],
 )
-def run(servers: Servers, keys: int, rounds: int, seconds: float) -> Iterator[Table]:
+def run(
+    servers: Servers, keys: int, rounds: int, seconds: float, baseline: str
+) -> Iterator[Table]:
     """Snapshots and the append-only file.
 
     The durations of loading are those in the servers' logs. During a BGSAVE while eight clients
     send SETs, the growth in the proportional set size of parent and child is measured, and the
     longest time that another client waits for PING. Writes to the append-only file are measured
     with redis-benchmark and 50 clients. Figures are medians of the rounds.
+
+    Sentrio's log has a checksum for each batch of writes, so it is also loaded after a client has
+    sent one write at a time. With `--baseline`, the cost of writes is compared with that build's.
     """
     for name, requests, share in DATA:
         report_progress(name)
@@ -111,10 +123,14 @@ def run(servers: Servers, keys: int, rounds: int, seconds: float) -> Iterator[Ta
         rows = [
             _pick("BGSAVE", "s", saved, "save", max_ratio(SLOWER)),
             _pick("loading the snapshot", "s", saved, "load", max_ratio(SLOWER)),
-            _pick("loading the append-only file", "s", logged, "load", max_ratio(SLOWER)),
+            _pick("loading the append-only file", "s", logged, "load", max_ratio(SLOWER_REPLAY)),
             _pick("BGREWRITEAOF", "s", logged, "rewrite", max_ratio(SLOWER_REWRITE)),
         ]
         yield Table(f"{count:,} {name}", rows)
+    count = keys // 5
+    logged = [_log(command, small_strings(count), rounds, 1) for command in servers.pair]
+    row = _pick("loading the append-only file", "s", logged, "load", max_ratio(SLOWER_REPLAY))
+    yield Table(f"{count:,} small strings, written one at a time", [row])
     busy = [_under_writes(command, keys, rounds) for command in servers.pair]
     rows = [
         _pick("additional memory", "MiB", busy, "memory", max_ratio(LARGER)),
@@ -122,6 +138,9 @@ def run(servers: Servers, keys: int, rounds: int, seconds: float) -> Iterator[Ta
     ]
     yield Table("BGSAVE under writes", rows)
     yield Table("Writes to the append-only file", _measure_writes(servers.pair, rounds, seconds))
+    if baseline:
+        rows = _compare_builds((servers.ours, shlex.split(baseline)), rounds, seconds)
+        yield Table("Processor time of logged writes", rows, theirs="Baseline")
 
 
 def _pick(
@@ -157,11 +176,13 @@ def _snapshot(command: list[str], requests: Requests, rounds: int) -> dict[str, 
         return {"save": statistics.median(save), "load": _load(server, rounds)}
 
 
-def _log(command: list[str], requests: Requests, rounds: int) -> dict[str, float]:
+def _log(
+    command: list[str], requests: Requests, rounds: int, at_once: int = AT_ONCE
+) -> dict[str, float]:
     directives = ("--appendonly", "yes", "--save", "", "--auto-aof-rewrite-percentage", "0")
     with ServerProcess(command, *directives, name="bench") as server:
         with Client(server, timeout=TIMEOUT) as client:
-            client.send_all(requests, AT_ONCE)
+            client.send_all(requests, at_once)
         load = _load(server, rounds)
         busy = (b"aof_rewrite_in_progress", b"aof_rewrite_scheduled")
         with Client(server, timeout=TIMEOUT) as client:
@@ -244,4 +265,17 @@ def _measure_writes(commands: Commands, rounds: int, seconds: float) -> list[Mea
         with start_contenders(commands, *directives) as contenders:
             figures = measure(contenders, SET, FIFTY_CLIENTS, rounds, seconds)
         rows += compare(f"SET, appendfsync {policy}", figures, min_ratio(MIN_WRITE_RATIO))
+    return rows
+
+
+def _compare_builds(commands: Commands, rounds: int, seconds: float) -> list[Measurement]:
+    rows = []
+    for policy in ("everysec", "always"):
+        directives = ("--appendonly", "yes", "--save", "", "--appendfsync", policy)
+        with start_contenders(commands, *directives) as contenders:
+            for setting in (ONE_CLIENT, FIFTY_CLIENTS, PIPELINED):
+                ours, theirs = measure(contenders, SET, setting, rounds, seconds)
+                name = f"SET, appendfsync {policy}, {setting.name}"
+                target = max_ratio(MAX_WRITE_COST)
+                rows.append(Measurement(name, "µs", ours.cpu, theirs.cpu, target))
     return rows

@@ -6,6 +6,7 @@
 #include "base/platform.h"
 
 #include "base/pyutil.h"
+#include "formats/aof_batch.h"
 #include "formats/key_slot.h"
 #include "formats/resp.h"
 #include "net/argument.h"
@@ -36,6 +37,31 @@ scanner_take_requests(PyObject *Py_UNUSED(module), PyObject *const *args, Py_ssi
             break;
     }
     return PyErr_Occurred() ? NULL : PyLong_FromSsize_t(at);
+}
+
+static PyObject *
+scanner_take_batches(PyObject *Py_UNUSED(module), PyObject *const *args, Py_ssize_t nargs)
+{
+    if (nargs != 5 || !PyBytes_Check(args[0]) || !PyList_Check(args[2]) || !PyList_Check(args[3])) {
+        PyErr_SetString(PyExc_TypeError, "take_batches takes bytes, a number and two lists");
+        return NULL;
+    }
+    Py_ssize_t at = PyLong_AsSsize_t(args[1]), offset = PyLong_AsSsize_t(args[4]);
+    Py_ssize_t size = PyBytes_GET_SIZE(args[0]), header_bytes = 0, start, end;
+    if (PyErr_Occurred())
+        return NULL;
+    const unsigned char *data = py_bytes_data(args[0]);
+    while (at >= 0 && at < size && (end = aof_batch_check(data, at, size, &start))) {
+        header_bytes += start - at;
+        PyObject *argv;
+        for (at = start; at < end && (argv = request_parse(data, &at, end, end)) != NULL;)
+            if (!py_list_append_new(args[2], argv)
+                || !py_list_append_new(args[3], PyLong_FromSsize_t(offset + at)))
+                return NULL;
+        if (at < end)
+            break;
+    }
+    return PyErr_Occurred() ? NULL : Py_BuildValue("nn", at, header_bytes);
 }
 
 static PyObject *
@@ -83,6 +109,7 @@ scanner_key_slot(PyObject *Py_UNUSED(module), PyObject *key)
 static PyMethodDef module_functions[] = {
     PY_METHOD("take_requests", scanner_take_requests, METH_FASTCALL),
     PY_METHOD("take_requests_with_ends", scanner_take_requests, METH_FASTCALL),
+    PY_METHOD("take_batches", scanner_take_batches, METH_FASTCALL),
     PY_METHOD("encode_request", scanner_encode_request, METH_O),
     PY_METHOD("encode_plain", reply_encode_plain, METH_FASTCALL),
     PY_METHOD("key_slot", scanner_key_slot, METH_O),
@@ -101,5 +128,6 @@ PyInit_scanner(void)
 {
     static PyTypeObject *const types[] = {&argument_type, NULL};
     key_slot_init();
+    aof_batch_init();
     return py_module_new(&module_definition, types);
 }

@@ -30,6 +30,11 @@ def take_requests_with_ends(
 ) -> int:
     """See `take_requests_with_ends` in node/protocol/resp.py."""
 
+def take_batches(
+    data: bytes, at: int, requests: list[list[bytes]], ends: list[int], offset: int, /
+) -> tuple[int, int]:
+    """See `take_batches` in node/persistence/aof_parser.py."""
+
 def encode_request(argv: list[bytes], /) -> bytes:
     """See `encode_request` in node/protocol/resp.py."""
 

@@ -9,6 +9,7 @@ module does no I/O.
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from typing import Final
 from zlib import crc32
 
@@ -20,7 +21,11 @@ from sentrio.node.persistence.aof_checksums import (
     check_comment,
 )
 from sentrio.node.persistence.aof_position import parse_position
-from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES, take_requests_with_ends
+from sentrio.node.protocol.resp import (
+    MAX_LOGGED_BULK_BYTES,
+    choose_version,
+    take_requests_with_ends,
+)
 
 _CACHED_NUMBERS: Final = 1000
 """Effectively unlimited: `proto-max-bulk-len` does not apply to the log."""
@@ -30,6 +35,21 @@ MAX_HEADER_BYTES: Final = 128
 _HEADERS: Final = {b"%d\r" % number: number for number in range(_CACHED_NUMBERS)}
 _NUMBER: Final = re.compile(rb"[0-9]{1,18}\r?\Z")
 _TIMESTAMP: Final = re.compile(rb"#TS:([0-9]{1,18})\r?")
+
+
+def _take_no_batches(
+    data: bytes, at: int, requests: list[list[bytes]], ends: list[int], offset: int
+) -> tuple[int, int]:
+    return at, 0
+
+
+take_batches: Final[Callable[[bytes, int, list[list[bytes]], list[int], int], tuple[int, int]]] = (
+    choose_version("take_batches", _take_no_batches)
+)
+"""Verify any number of small batches from ``data[at]`` on, and append their requests and ends.
+
+``offset`` is that of the data in the file. Return the position at which that has stopped, which may
+be within a verified batch, and the bytes of the headers. The parser handles all that is left."""
 
 
 class AofParser:
@@ -69,7 +89,7 @@ class AofParser:
         # less the file's bytes before it that are no comments, and the number of failed commands.
         self.position: tuple[bytes, int, int] | None = None
         self.comment_bytes = 0  # of all comments so far, which the replication offset omits
-        self.batches = 0  # the number of headers so far
+        self.batches = 0  # the number of headers that have been skipped, without `verify`
         self._verify = verify
         self._chunks: list[bytes] = []  # chunks of an incomplete request or batch
         self._chunk_bytes = 0  # their length in bytes
@@ -161,6 +181,10 @@ class AofParser:
         Returns the position after that, or -1 if it is incomplete.
         """
         if self._verify:
+            after, header_bytes = take_batches(data, at, requests, self.ends, base)
+            if header_bytes:
+                self.comment_bytes += header_bytes
+                return after
             header = HEADER.match(data, at)
             if header is not None:
                 return self._read_batch(data, header, base, requests)
@@ -198,7 +222,6 @@ class AofParser:
         if crc32(batch) != int(header[2], 16):
             raise AofFormatError(BAD_CHECKSUM, base + at)
         self.comment_bytes += start - at
-        self.batches += 1
         return start + take_requests_with_ends(
             batch, MAX_LOGGED_BULK_BYTES, requests, self.ends, base + start
         )

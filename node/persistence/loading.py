@@ -96,6 +96,7 @@ class Loading(Component):
         for source in self.sources:
             if await source():
                 break
+        self._config.adopt("accept-damaged-files", False)  # or CONFIG REWRITE would make it last
         self.leave()
 
     def enter(self, *, serving: bool = False) -> None:

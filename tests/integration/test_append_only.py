@@ -94,7 +94,7 @@ def test_logs_travel(preamble: str, times: str, ours_first: bool) -> None:
         expected = digest(client)
         suffix = "rdb" if preamble == "yes" else "aof"
         kept = [path.name for path in (writer.folder / LOG_FOLDER).iterdir()]
-        assert sorted(kept) == [
+        assert sorted(name for name in kept if not name.endswith(".synced")) == [
             f"appendonly.aof.2.base.{suffix}",
             "appendonly.aof.2.incr.aof",
             "appendonly.aof.manifest",
@@ -121,8 +121,7 @@ def test_the_log_is_taken_back_to_a_moment(start_node: StartServer) -> None:
     log = folder / "appendonly.aof.1.incr.aof"
     with Client(node) as client:
         assert client("SET", "key", "before") == OK
-        first = int(log.read_bytes().split(b"\r\n")[0].removeprefix(b"#TS:"))
-        # Commands use a cached time, which may be a millisecond old.
+        first = int(log.read_bytes().split(b"\r\n")[1].removeprefix(b"#TS:"))
         wait_until(lambda: time.time() > first + 1.1)
         assert client("SET", "key", "after") == OK
     node.kill()
@@ -424,7 +423,7 @@ def test_a_damaged_log_ends_the_start_with_1_and_stays(tmp_path: Path) -> None:
         assert "Bad file format reading the append only file appendonly.aof.1.incr.aof" in (
             process.stdout
         )
-        assert "redis-check-aof --fix" in process.stdout
+        assert "--accept-damaged-files yes" in process.stdout
         assert place.read_bytes() == octets
 
 

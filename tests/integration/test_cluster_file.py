@@ -40,6 +40,7 @@ def test_either_kind_starts_from_the_file_of_the_other(mixed: Cluster) -> None:
     end(ours)
     end(theirs)
     # 7.0 does not understand what 7.2 appends to an address.
+    # The first line, with the checksum, stays: Redis must skip it.
     lines = config_of(ours).read_text().splitlines()
     plain = [" ".join(cut_address(word) for word in line.split()) for line in lines]
     config_of(ours).write_text("\n".join(plain) + "\n")
@@ -79,7 +80,7 @@ def test_a_second_node_may_not_use_it(alone: ClusterNode) -> None:
     assert call(alone, "CLUSTER", "MYID")
 
 
-@pytest.mark.parametrize("damage", ["half", "words", "bytes", "empty"])
+@pytest.mark.parametrize("damage", ["half", "words", "bytes", "bit", "empty"])
 def test_a_damaged_one_ends_the_start(alone: ClusterNode, damage: str) -> None:
     call(alone, "CLUSTER", "ADDSLOTSRANGE", 0, 16383)
     name = alone.id
@@ -89,6 +90,7 @@ def test_a_damaged_one_ends_the_start(alone: ClusterNode, damage: str) -> None:
         "half": content[: len(content) // 4],
         "words": content.replace(b"myself", b"nonsense"),
         "bytes": b"\xff\x00" + content,
+        "bit": content.replace(b"lastVoteEpoch 0", b"lastVoteEpoch 1"),
         "empty": b"",
     }[damage]
     config_of(alone).write_bytes(damaged)

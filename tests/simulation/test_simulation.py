@@ -42,6 +42,7 @@ from sentrio.testing import scale_timeout
 from tests.installation import ROOT
 from tests.simulation.everything import Simulation, run_everything, run_workload
 from tests.simulation.storing import StoringPeer
+from sentrio.node.replication.sync.machine.state import SavedState
 from tests.simulation.worlds import WORLDS
 from tests.suites import long
 from tests.workload.platform import Broken
@@ -57,6 +58,7 @@ runpy.run_module("tests.simulation", run_name="__main__", alter_sys=True)
 # Every world runs one seed, and these cheaper ones run more. `tests/long seeds` runs thousands.
 SEEDS = {
     "cross-slot": 5,
+    "disks": 8,
     "replication": 8,
     "sync": 8,
 }
@@ -163,6 +165,10 @@ def _mix_old_keys(peer: StoringPeer, move: SlotMove) -> bool:
     return True
 
 
+def _ignore_damage(state: SavedState, damage: str) -> None:
+    """Go on vouching for the data of damaged files."""
+
+
 def run_until_broken(world: str) -> None:
     """Run one seed after another until one fails."""
     for seed in range(1, MAX_SEEDS):
@@ -181,6 +187,7 @@ def run_until_broken(world: str) -> None:
         ("sentinel", selection, "_rank", _rank_by_id),
         ("moves", SlotMoves, "apply_pauses", _pause_nothing),
         ("moves", StoringPeer, "is_empty", _mix_old_keys),
+        ("disks", SavedState, "note_damage", _ignore_damage),
         ("guarded", ClusterPromotion, "_find_blocking_slots", _block_nothing),
     ],
 )

@@ -166,6 +166,41 @@ def test_a_member_that_has_lost_its_disk_needs_an_operator_without_a_good_copy()
     ]
 
 
+def damage(shard: Scenario, names: str) -> None:
+    """Let nodes that have stopped find their logs damaged from the start."""
+    for name in names:
+        disk = shard[name].disk
+        assert disk.state is not None
+        disk.state.note_damage("The log is damaged.")
+        disk.written = disk.synced = Disk.make_empty().written
+
+
+def test_a_good_copy_replaces_a_damaged_master_without_a_loss() -> None:
+    shard = start_with_write("ab", ALWAYS)
+    shard.cut_power("ab")
+    damage(shard, "a")
+    shard.restart("ab")
+    assert shard.run(6) == ["record b"]
+    shard["a"].follow("b")
+    assert shard.run(2) == ["record b,a"]
+    assert (len(shard["a"].data), shard["a"].machine.state.damage) == (1, "")
+
+
+@pytest.mark.parametrize(("policy", "names"), [(ALWAYS, "ab"), (EVERY_SECOND, "a")])
+def test_a_damaged_shard_without_a_good_copy_stops(policy: str, names: str) -> None:
+    shard = start_with_write("ab", policy)
+    shard.cut_power("ab")
+    damage(shard, names)
+    shard.restart("a")
+    assert shard.run(5) == []
+    assert not shard["a"].machine.lacks_good_copy  # the other member may have one
+    shard.restart("b")
+    assert shard.run(10) == []
+    assert shard["a"].machine.lacks_good_copy
+    shard["b"].accept_loss()
+    assert shard.run(0.01)[0] == "record b"
+
+
 def test_the_only_member_notices_that_its_log_is_too_short() -> None:
     shard = start_with_write("a")
     shard["a"].shut_down()

@@ -1,0 +1,20 @@
+/* The batches of an append-only file, as persistence/aof_checksums.py defines them:
+
+       #CRC:<length>:<length>:<CRC-32, 8 hexadecimal digits>\r\n | <length> bytes
+
+   A client without a pipeline makes a batch of each command, so checking one must cost little. */
+
+#ifndef SENTRIO_FORMATS_AOF_BATCH_H
+#define SENTRIO_FORMATS_AOF_BATCH_H
+
+#include "base/platform.h"
+
+/* Compute the lookup tables. Call this before aof_batch_check(). */
+void aof_batch_init(void);
+
+/* If a small batch with a matching checksum begins at `at` and ends by `end`, set `*start` to the
+   offset after its header, and return the offset after the batch. Otherwise return 0. */
+Py_ssize_t aof_batch_check(const unsigned char *data, Py_ssize_t at, Py_ssize_t end,
+                           Py_ssize_t *start);
+
+#endif

@@ -1,0 +1,90 @@
+"""A sample of the simulated world ``disks`` on real processes, and what the tools say of damage."""
+
+from __future__ import annotations
+
+import random
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from sentrio.testing import SENTRIO, free_port_range, scale_timeout, wait_until
+from tests.chaos.loopback import Host, Loopback, run_on_loopback
+from tests.suites import long
+from tests.wire import OK, Client, info
+from tests.workload.damage import DamageWorkload, OneShard
+
+pytestmark = pytest.mark.timeout(scale_timeout(600))
+needs_addresses = pytest.mark.skipif(sys.platform != "linux", reason="needs loopback addresses")
+
+
+def run(hosts: list[Host], seed: int, persistence: str, is_cluster: bool, *fault: str) -> None:
+    async def work(platform: Loopback) -> None:
+        workload = DamageWorkload(OneShard(platform, random.Random(seed), persistence, is_cluster))
+        await workload.run(await workload.prepare(), *fault)
+
+    run_on_loopback(hosts, work)
+
+
+@needs_addresses
+@pytest.mark.parametrize(
+    ("persistence", "is_cluster", "file", "damage", "stop", "victim"),
+    [
+        ("always", True, ".incr.aof", "flip", "kill", "master"),
+        long("everysec", False, ".incr.aof", "truncate", "shutdown", "master"),
+        long("always", True, "nodes.conf", "lose", "kill", "master"),
+        long("always", False, "sync-state.json", "zero", "kill", "replica"),
+        long("everysec", True, ".manifest", "flip", "shutdown", "nodes"),
+        long("always", False, ".incr.aof", "flip", "kill", "nodes"),
+    ],
+)
+def test_a_shard_goes_on_from_a_good_copy_or_asks(
+    hosts: list[Host],
+    persistence: str,
+    is_cluster: bool,
+    file: str,
+    damage: str,
+    stop: str,
+    victim: str,
+) -> None:
+    run(hosts, 1, persistence, is_cluster, file, damage, stop, victim)
+
+
+@needs_addresses
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(1, 13))
+def test_random_damage(hosts: list[Host], seed: int) -> None:
+    run(hosts, seed, "always" if seed % 2 else "everysec", seed % 4 < 2)
+
+
+def sentrio(*words: object) -> tuple[int, str]:
+    """Run a command, and return its exit code and its output as one line."""
+    done = subprocess.run([*SENTRIO, *map(str, words)], capture_output=True, check=False, text=True)
+    return done.returncode, " ".join((done.stdout + done.stderr).split())
+
+
+def test_without_a_good_copy_all_tools_name_the_file_and_the_remedy(tmp_path: Path) -> None:
+    folder, port = tmp_path / "cluster", free_port_range(3)
+    up = ("up", "--wait", "--dir", folder, "--port", port, "--shards", 1, "--replicas", 1)
+    try:
+        code, output = sentrio(*up)
+        assert code == 0, output
+        with Client(("127.0.0.1", port)) as client:
+            assert client("SET", "kept", "1") == OK
+            assert client("SET", "balance", "1000.00") == OK
+        assert sentrio("down", "--dir", folder)[0] == 0
+        for log in folder.glob("*/appendonlydir/*.incr.aof"):
+            log.write_bytes(log.read_bytes().replace(b"1000.00", b"9000.00"))
+        for words in (up, ("status", port), ("cluster", "check", port)):
+            code, output = sentrio(*words)
+            assert code != 0, output
+            assert ".incr.aof is damaged at offset" in output
+            assert f"-p {port} FAILOVER ACCEPT-LOSS" in output
+        with Client(("127.0.0.1", port)) as client:
+            assert client("FAILOVER", "ACCEPT-LOSS") == OK
+            wait_until(lambda: client("MGET", "kept") == [b"1"], "the shard's service")
+            assert client("EXISTS", "balance") == 0
+            assert "operator" in info(client, "replication")["sync_last_loss"]
+    finally:
+        sentrio("down", "--dir", folder)
