@@ -8,6 +8,9 @@ node, and starts them again. It checks that:
   and reports no loss. Its damaged node rejoins.
 - Otherwise it either loses nothing, reports the loss, or stops and says why. It then serves again
   after FAILOVER ACCEPT-LOSS.
+
+One loss may go unreported: that of the end of a log after a power cut, if no copy is intact. The
+power cut may have taken the record of the log's length, and the rest looks like a torn tail.
 """
 
 from __future__ import annotations
@@ -126,6 +129,7 @@ class DamageWorkload:
         self.shard = shard
         self.counts: Counter[str] = Counter()
         self.may_lose = False  # acknowledged writes
+        self._may_lose_unnoticed = False
         self._draw = shard.draw
         self._note = partial(shard.platform.note, "operator")
         # By key: all values that were sent, in order, and the index of the last acknowledged one.
@@ -179,8 +183,8 @@ class DamageWorkload:
             await shard.insist(shard.find_whole_master)
             self.may_lose = not has_good_copy
             await self._stop(stopped, stop)
-            for process in victims:
-                self._damage(process, file, damage)
+            shortened = [self._damage(process, file, damage) for process in victims]
+            self._may_lose_unnoticed = victim == "nodes" and stop == "power" and any(shortened)
             for process in draw.sample(stopped, len(stopped)):
                 files, folder = process.open_disk()
                 if CONFIG_FILE in files.list_folder(folder):
@@ -220,7 +224,7 @@ class DamageWorkload:
         if value not in self._sent[key][oldest:]:
             self._check_value(node, key, value)
             report = await self.shard.order(node, "INFO", "replication")
-            if not self.may_lose or b"sync_last_loss" not in report:
+            if not (self._may_lose_unnoticed or (self.may_lose and b"sync_last_loss" in report)):
                 raise Broken(f"{node.name} has {value!r:.20}, but write {oldest} was acknowledged")
 
     async def _read_replica(self, node: Process, key: bytes) -> None:
@@ -248,7 +252,8 @@ class DamageWorkload:
             else:
                 process.crash(power=stop == "power")
 
-    def _damage(self, process: Process, ending: str, damage: str) -> None:
+    def _damage(self, process: Process, ending: str, damage: str) -> bool:
+        """Damage one of a server's files. Return whether that may have removed a log's end."""
         draw = self._draw
         files, folder = process.open_disk()
         paths = [f"{folder}/{CONFIG_FILE}"]
@@ -268,6 +273,7 @@ class DamageWorkload:
             files.fsync(descriptor)
             files.close(descriptor)
         files.sync_folder(path.rpartition("/")[0])
+        return path.endswith(".incr.aof") and damage in ("truncate", "zero")
 
     # Checks.
 
