@@ -102,9 +102,7 @@ DATA: Final[tuple[tuple[str, Callable[[int], Requests], int], ...]] = (
     SizeOption("--baseline", "", "", "The command that starts a node of an earlier build."),
     needs=["redis-benchmark"],
 )
-def run(
-    servers: Servers, keys: int, rounds: int, seconds: float, baseline: str
-) -> Iterator[Table]:
+def run(servers: Servers, keys: int, rounds: int, seconds: float, baseline: str) -> Iterator[Table]:
     """Snapshots and the append-only file.
 
     The durations of loading are those in the servers' logs. During a BGSAVE while eight clients

@@ -111,7 +111,9 @@ class AofDirectory:
             self.manifest = parse_manifest(COMMENT_SEAL.check(found), self.name)
         except FileNotFoundError:
             fault = "The file is missing"
-            if not any(self.file_size(name) for name in self._list_files(copy, with_first_base=False)):
+            if not any(
+                self.file_size(name) for name in self._list_files(copy, with_first_base=False)
+            ):
                 return
         except OSError as error:
             fault = str(error.strerror)

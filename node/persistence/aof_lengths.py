@@ -70,7 +70,7 @@ class SyncedLengths:
         except FileNotFoundError:
             return None, {}
         except (OSError, ValueError, ManifestError) as error:
-            self._warn(f"{path} is damaged, and is written anew: {error}")
+            self._warn(f"{path} is damaged, and is written again: {error}")
             return None, {}
         with contextlib.suppress(ValueError):  # a power failure may have torn it
             *_, written_in, length = COMMENT_SEAL.check(found[:MARK_BYTES]).split()

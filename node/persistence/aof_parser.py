@@ -1,9 +1,9 @@
 """Parses the commands of an append-only file, and tracks the offset at which each ends.
 
 A file contains requests as clients send them (arrays of bulk strings). Between them there may be
-comment lines, which begin with `#` (checksums, timestamps and replication offsets). The parser is as
-strict as redis-check-aof. The format is that of ``loadSingleAppendOnlyFile`` (aof.c) in Redis. This
-module does no I/O.
+comment lines, which begin with `#` (checksums, timestamps and replication offsets). The parser is
+as strict as redis-check-aof. The format is that of ``loadSingleAppendOnlyFile`` (aof.c) in Redis.
+This module does no I/O.
 """
 
 from __future__ import annotations

@@ -208,7 +208,7 @@ class Replication(Component):
             self.history.failures = failures
 
     def _note_damage(self, damage: DamagedFile) -> bool:
-        """Return whether this node may start with incomplete data, because others decide on them."""
+        """Return whether this node may start with incomplete data, which others will replace."""
         history = self.history
         if damage.loses_all or not self.sync.is_enabled:
             history.loaded = None

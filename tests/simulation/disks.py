@@ -43,7 +43,7 @@ def run_disks(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
 
     async def work(simulation: Simulation) -> dict[str, int]:
         draw = random.Random(seed)
-        persistence = draw.choice(["always", "everysec"])
+        persistence = draw.choice(["always", "always", "everysec", "everysec", "snapshots"])
         workload = DamageWorkload(OneShard(simulation, draw, persistence, draw.random() < 0.5))
         master = await workload.prepare()
         for process in simulation.processes:

@@ -32,6 +32,7 @@ from sentrio.node.replication.acknowledgements import Acknowledgements, WaitCond
 from sentrio.node.replication.failover import WAITING, Failover
 from sentrio.node.replication.history import History
 from sentrio.node.replication.safeguard import Safeguard
+from sentrio.node.replication.sync.machine.state import SavedState
 from sentrio.node.services.clients.pause import Pause
 from sentrio.sentinel.machine import selection
 from sentrio.sentinel.machine.election import LeaderElection
@@ -42,7 +43,6 @@ from sentrio.testing import scale_timeout
 from tests.installation import ROOT
 from tests.simulation.everything import Simulation, run_everything, run_workload
 from tests.simulation.storing import StoringPeer
-from sentrio.node.replication.sync.machine.state import SavedState
 from tests.simulation.worlds import WORLDS
 from tests.suites import long
 from tests.workload.platform import Broken

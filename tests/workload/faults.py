@@ -157,8 +157,14 @@ def _list_data(node: Process) -> list[str]:
 
 
 def _shorten_log(round: Round) -> None:
-    """Cut off the end of the newest append-only file. A snapshot is outdated anyway."""
+    """Cut off the end of the newest append-only file. A snapshot is outdated anyway.
+
+    The node must not notice that, as with files from a backup. :mod:`.damage` has the other case.
+    """
     files, _ = round.victim.open_disk()
+    for path in _list_data(round.victim):
+        if path.endswith(".synced"):
+            files.remove(path)
     logs = [path for path in _list_data(round.victim) if path.endswith(".incr.aof")]
     if logs:
         descriptor = files.edit(max(logs, key=lambda path: (len(path), path)))

@@ -165,7 +165,7 @@ def _explain_damage(name: str, report: SyncReport) -> SyncProblem:
     if not report.lacks_good_copy:
         text = f"{name} waits for a good copy of its data. {report.damage}"
         return SyncProblem(DAMAGED, name, text)
-    host, _, port = name.split()[0].rpartition(":")  # an ID may follow the address
+    host, _, port = name.split(maxsplit=1)[0].rpartition(":")  # an ID may follow the address
     text = (
         f"The shard of {name} has stopped, because no node provably has all acknowledged writes. "
         f"{report.damage} Restore a backup, or accept the loss on the node with the greatest "

@@ -7,7 +7,12 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.diagnosis import EPOCHS, OPEN, diagnose, diagnose_guarantees
+from sentrio.cluster.operator.deployment.diagnosis import (
+    EPOCHS,
+    OPEN,
+    diagnose,
+    diagnose_guarantees,
+)
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.guarantees import NO_GOOD_COPY, UNAVAILABLE_STATES
 from sentrio.cluster.operator.deployment.node_pool import NodePool

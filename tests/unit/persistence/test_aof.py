@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from sentrio.node.persistence.aof import OFF, ON, WAIT_REWRITE
-from sentrio.node.server.server import ShutdownRefused, ShutdownRequest
 from sentrio.node.persistence.aof_checksums import seal_batch
+from sentrio.node.server.server import ShutdownRefused, ShutdownRequest
 from tests.unit.persistence.logged import (
     IO_ERROR,
     NO_SPACE,

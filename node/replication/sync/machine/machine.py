@@ -394,6 +394,7 @@ class SyncMachine:
         self._enter(now)
         self.state.node = generate_id(self._random)
         self.state.record = None
+        self.state.damage = ""
         self.follows_async = False
         self._log_epoch = 0
         self._forfeit()
@@ -437,7 +438,9 @@ class SyncMachine:
         self._log_epoch = self._master_epoch
         if self.state.damage:
             self.state.damage = ""
-            self._driver.log("notice", "The master's data have replaced those of the damaged files.")
+            self._driver.log(
+                "notice", "The master's data have replaced the damaged ones."
+            )
         self._save()
         self._advance()
 

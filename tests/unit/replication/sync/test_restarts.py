@@ -193,7 +193,8 @@ def test_a_damaged_shard_without_a_good_copy_stops(policy: str, names: str) -> N
     damage(shard, names)
     shard.restart("a")
     assert shard.run(5) == []
-    assert not shard["a"].machine.lacks_good_copy  # the other member may have one
+    has_stopped = shard["a"].machine.lacks_good_copy
+    assert not has_stopped  # the other member may have a good copy
     shard.restart("b")
     assert shard.run(10) == []
     assert shard["a"].machine.lacks_good_copy
