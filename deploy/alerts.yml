@@ -81,6 +81,18 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has told clients that the outcome of requests is unknown"
 
+      - alert: DamageFound
+        expr: redis_scrub_last_finding_seconds_ago < 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found a damaged file, or data that differ from its master's"
+
+      - alert: FsyncStalled
+        expr: increase(redis_aof_fsync_stalls_total[5m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Writes on {{ $labels.instance }} have waited for a stalled disk"
+
       - alert: WatchedMasterDown
         expr: redis_sentinel_master_status == 0
         for: 30s

@@ -30,6 +30,8 @@ from sentrio.node.replication.replication import Replication
 from sentrio.node.replication.role import Role
 from sentrio.node.scripting.functions import Functions
 from sentrio.node.scripting.scripts import Scripts
+from sentrio.node.scrub.component import Scrub
+from sentrio.node.scrub.composition import make_scrub
 from sentrio.node.server.server import Server
 from sentrio.node.services.access.commands import AccessControl
 from sentrio.node.services.access.control import ControlProtection
@@ -100,6 +102,7 @@ class NodeComponents(NamedTuple):
     pubsub: PubSub
     replication: Replication
     scripts: Scripts
+    scrub: Scrub
     telemetry: Telemetry
     tracking: Tracking
 
@@ -169,6 +172,7 @@ def _make_components(
     child.after_fork.append(telemetry.abandon)
     replication = Replication(server, role, history, child, snapshots, loading, aof, pause, pubsub)
     migration = Migration(server, replication.sync)
+    scrub = make_scrub(server, aof, snapshots, replication)
 
     debugging.add(b"aof-flush-sleep", 3, 3, aof.delay_flushes)
     debugging.add(b"change-repl-id", 2, 2, replication.change_id)
@@ -214,6 +218,7 @@ def _make_components(
         aof,
         replication,
         *replication.parts,
+        scrub,
     ]
     replication.begin()
     return components, NodeComponents(
@@ -228,6 +233,7 @@ def _make_components(
         pubsub,
         replication,
         scripts,
+        scrub,
         telemetry,
         tracking,
     )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.component import Component
+from sentrio.node.scrub.component import Scrub
 from sentrio.node.server.server import Server
 from sentrio.node.services.access.commands import AccessControl
 from sentrio.node.services.access.control import ControlProtection
@@ -87,7 +88,8 @@ def compose(
         pubsub = PubSub(server)
         telemetry = Telemetry(server)
         information = Information(server, "sentinel", offered=SECTIONS)
-        driver = SentinelDriver(server, pubsub)
+        scrub = Scrub(server)
+        driver = SentinelDriver(server, pubsub, scrub)
         telemetry.sources.append(lambda: collect_master_samples(driver.machine))
         commands = SentinelCommands(driver)
         return [
@@ -103,6 +105,7 @@ def compose(
             ServerCommands(server),
             telemetry,
             driver,
+            scrub,
             commands,
             MonitoredClusterCommands(driver, commands),
             OptionCommands(driver),

@@ -14,6 +14,7 @@ file that this module has written, and the other way round. The state has :mod:`
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -31,6 +32,7 @@ from sentrio.node.replication.sync.catalog.acceptor import CatalogAcceptor
 from sentrio.node.replication.sync.machine import codec
 from sentrio.node.replication.sync.machine.messages import Vote
 from sentrio.node.replication.sync.machine.record import Record
+from sentrio.node.scrub.small_files import describe_error, read_from_disk
 from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.system.log import once_per_text
 from sentrio.node.system.replacement import read_file, replace_file
@@ -636,13 +638,14 @@ def _format_bool(value: bool) -> str:
 class ConfigFile:
     """Writes the config file. The main thread and worker threads may call it, one at a time.
 
-    ``faults`` counts how often the file was found damaged, and ``last_fault`` describes that.
+    ``on_damage`` is called with a description whenever the file is found damaged.
     """
 
-    def __init__(self, config: Config, files: Files) -> None:
+    def __init__(
+        self, config: Config, files: Files, on_damage: Callable[[str], None] = lambda _: None
+    ) -> None:
         self.path = config.file
-        self.faults = 0
-        self.last_fault = ""
+        self._on_damage = on_damage
         self._config = config
         self._files = files
         self._lock = threading.Lock()
@@ -674,7 +677,9 @@ class ConfigFile:
                 return
             try:
                 content = read_file(self.path, self._files)
-            except FileNotFoundError:
+            except OSError as error:
+                if error.errno != errno.ENOENT and not (error.errno == errno.EIO and self._written):
+                    raise
                 content = b""
             base = remove_checksums(content if content == self._written else self._repair(content))
             text = add_checksums(merge(self._config, base, lines, statement_subject, self._lines))
@@ -699,6 +704,22 @@ class ConfigFile:
         except ConfigFileError:
             return b""  # the file was still usable when it was read, so memory has all of it
 
+    async def needs_repair(self) -> bool:
+        """Return whether the file on disk is damaged, which the next save would repair."""
+        is_damaged = False
+
+        def examine(_: int) -> None:
+            nonlocal is_damaged
+            with self._lock:
+                try:
+                    content = read_from_disk(self.path, self._files)
+                    is_damaged = not content or find_damage(content) is not None
+                except OSError as error:
+                    is_damaged = bool(describe_error(error))
+
+        await self._files.run_in_thread(examine, 0)
+        return is_damaged
+
     def set_aside(self, fault: str) -> None:
         """Keep a copy of the file, whose state is wrong although its checksums are right."""
         with self._lock:
@@ -708,8 +729,7 @@ class ConfigFile:
         if content == self._set_aside:
             return  # a failed save is being repeated
         self._set_aside = content
-        self.faults += 1
-        self.last_fault = f"{self.path} has {fault}"
+        self._on_damage(f"{self.path} is damaged: it has {fault}")
         outcome = "No copy of it can be kept."
         with contextlib.suppress(OSError):
             replace_file(f"{self.path}.damaged", content, 0o600, self._files)  # it has passwords

@@ -54,6 +54,7 @@ from sentrio.sentinel.resolver import HostResolver, look_up_now
 from sentrio.sentinel.scripts import ScriptQueue
 
 if TYPE_CHECKING:
+    from sentrio.node.scrub.component import Scrub
     from sentrio.node.server.server import Server, ShutdownRequest
 
 RETRY_SECONDS: Final = 1.0  # before a failed save is tried again
@@ -67,7 +68,7 @@ class SentinelDriver(Component):
     Raises CannotStart if there is no config file, or if it is not writable.
     """
 
-    def __init__(self, server: Server, pubsub: PubSub) -> None:
+    def __init__(self, server: Server, pubsub: PubSub, scrub: Scrub) -> None:
         super().__init__(server.engine)
         self._config = server.config
         self._log = server.log
@@ -92,7 +93,7 @@ class SentinelDriver(Component):
         timings = Timings()
         self.scripts = ScriptQueue(timings, self._emit_script_event)
         random = self.engine.keyspace.random
-        self.file = _check_file(server)
+        self.file = _check_file(server, scrub)
         state = SentinelState("")
         self.machine = SentinelMachine(state, timings, self, random)
         ConfigReader(state, self._resolve_at_start, self.now()).read(
@@ -117,6 +118,7 @@ class SentinelDriver(Component):
             self.save_now()
         server.hub.barriers.add(BARRIER_STATE_FILE, self._save_before_replies)
         server.shutdown_hooks.append(self._save_at_shutdown)
+        scrub.jobs.append(self._verify_file)
 
     @property
     def state(self) -> SentinelState:
@@ -150,6 +152,11 @@ class SentinelDriver(Component):
             self._log_save_error(error)
             raise
         self._note_saved(number)
+
+    async def _verify_file(self) -> None:
+        if await self.file.needs_repair():
+            self.machine.unsaved = True
+            self._hold_unsaved()
 
     def discard_votes(self, fault: str) -> None:
         """Set the file aside, and give up the votes. ``fault`` is what is wrong with them."""
@@ -350,7 +357,7 @@ class SentinelDriver(Component):
         os._exit(CRASH_CODE)
 
 
-def _check_file(server: Server) -> ConfigFile:
+def _check_file(server: Server, scrub: Scrub) -> ConfigFile:
     """Return the config file. Raises CannotStart if there is none, or if it is not writable."""
     path = server.config.file
     if not path:
@@ -361,4 +368,4 @@ def _check_file(server: Server) -> ConfigFile:
         raise CannotStart(
             f"Sentinel config file {path} is not writable: {explain(error)}. Exiting..."
         ) from None
-    return ConfigFile(server.config, server.files)
+    return ConfigFile(server.config, server.files, scrub.note_damage)

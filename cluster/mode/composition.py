@@ -20,6 +20,7 @@ from sentrio.cluster.mode.commands.transactions import TransactionCommands
 from sentrio.cluster.mode.commands.waiters import WaiterRegistry
 from sentrio.cluster.mode.completion_log import CompletionLog
 from sentrio.cluster.mode.component import ClusterMode
+from sentrio.cluster.mode.config_file import SEAL
 from sentrio.cluster.mode.held_messages import HeldMessages
 from sentrio.cluster.mode.migration.open_slots import OpenSlots
 from sentrio.cluster.mode.migration.other_databases import OtherDatabases
@@ -31,6 +32,7 @@ from sentrio.cluster.mode.sharing.settings import SharedSettings
 from sentrio.cluster.mode.subscriptions import AnnouncedSubscriptions
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.guards import STAGE_ROUTE
+from sentrio.node.scrub.small_files import add_sealed_file
 
 if TYPE_CHECKING:
     from sentrio.node.composition import NodeComponents
@@ -62,6 +64,10 @@ def install_mode(server: Server, node: NodeComponents) -> list[Component]:
         configure,
     )
     configure()
+    file = cluster.file
+    add_sealed_file(
+        node.scrub, file.path, SEAL, cluster.saver.save_now, lambda: file.latest_version > 0
+    )
     engine.guards.add(STAGE_ROUTE, redirector.guard)
     queries = ClusterQueries(engine, cluster, redirector)
     node.telemetry.fields.append(queries.collect_info)

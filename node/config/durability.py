@@ -121,6 +121,14 @@ APPEND_ONLY_FILE: Final[list[Directive]] = [
         "If a data file is damaged, set it aside and start with the data before the damage. Give "
         "this on the command line, for one start.",
     ),
+    Integer(
+        "scrub-cpu-permille",
+        1,
+        0,
+        500,
+        "Thousandths of a core with which the scrub verifies files and compares replicas; 0 "
+        "leaves that to the command SCRUB.",
+    ),
     Bool("aof-use-rdb-preamble", True, "Write the base of the append-only file as a snapshot."),
     Bool("aof-timestamp-enabled", False, "Write timestamps to the append-only file."),
     Bool(

@@ -17,6 +17,7 @@ from sentrio.node.structures.collection import Collection, Limits, Packable, Val
 from sentrio.node.structures.digest import EXPIRES, SIZE, hash_bytes, mix
 from sentrio.node.structures.module_value import ModuleValue
 from sentrio.node.structures.packer import PACKED_KINDS, Packer
+from sentrio.node.structures.part import Part
 
 if TYPE_CHECKING:
     from sentrio.node.engine.command import Group
@@ -58,6 +59,10 @@ def _no_samples(limits: Limits) -> Iterable[object]:
     return ()
 
 
+def _read_nothing(value: Value, part: Part) -> list[bytes]:
+    return []
+
+
 def _already_portable(key: bytes, value: Value) -> tuple[Value, list[list[bytes]]]:
     return value, []
 
@@ -93,6 +98,8 @@ class DataType:
     list_elements   what DEBUG LISTPACK and DEBUG QUICKLIST print of a value with that encoding
     list_buckets    the number of elements in each bucket of a value with the encoding hashtable or
                     skiplist, for DEBUG HTSTATS-KEY
+    read_part       ``(value, part)``: returns words that describe a part of the value, and are the
+                    same on a replica whatever its encoding (:class:`Part`); by default none
     make_samples    returns a new instance of each class that its values and its index consist of.
                     Such objects are defragmented, and a snapshot copies none of their pages. The
                     classes need ``__slots__``, no cycles, and no use for their identity
@@ -101,7 +108,7 @@ class DataType:
     __slots__ = (
         *("name", "type_reply", "value_classes", "groups", "codec", "rewrite", "digest", "titles"),
         *("components", "make_index", "copy", "encoding", "make_portable", "packed_kind"),
-        *("list_elements", "list_buckets", "make_samples"),
+        *("list_elements", "list_buckets", "make_samples", "read_part"),
     )
 
     def __init__(
@@ -123,6 +130,7 @@ class DataType:
         list_elements: Callable[[Any], Iterable[object]] | None = None,
         list_buckets: Callable[[Any], list[int]] | None = None,
         make_samples: Callable[[Limits], Iterable[object]] | None = None,
+        read_part: Callable[[Any, Part], list[bytes]] | None = None,
     ) -> None:
         self.name = name.lower()
         self.type_reply = Status(name.encode())
@@ -141,6 +149,7 @@ class DataType:
         self.list_elements = list_elements
         self.list_buckets = list_buckets
         self.make_samples: Callable[[Limits], Iterable[object]] = make_samples or _no_samples
+        self.read_part: Callable[[Any, Part], list[bytes]] = read_part or _read_nothing
 
 
 class TypeRegistry:

@@ -12,6 +12,7 @@ from sentrio.node.rdb.payload import dump
 from sentrio.node.structures.collection import Limits
 from sentrio.node.structures.digest import mix
 from sentrio.node.structures.module_value import HOLDER_BYTES, ModuleValue
+from sentrio.node.structures.part import MAX_PART_BYTES, Part
 
 T = TypeVar("T")
 
@@ -56,6 +57,7 @@ class TypeMethods:
             codec=codec,
             rewrite=self._list_requests,
             digest=self._mix,
+            read_part=self._read_part,
             copy=self._copy_value,
         )
 
@@ -110,3 +112,18 @@ class TypeMethods:
 
     def _mix(self, digest: int, value: ModuleValue) -> int:
         return mix(digest, self.save(value))
+
+    def _read_part(self, value: ModuleValue, part: Part) -> list[bytes]:
+        """Describe the whole value, unless the master finds it too large for one step."""
+        if part.names is None:
+            part.names = [b""] if value.memory <= 4 * MAX_PART_BYTES else []
+        if not part.names:
+            return []
+        try:
+            saved = self.save(value)
+        except Exception:  # the next snapshot reports that
+            return []
+        if len(saved) > MAX_PART_BYTES:
+            return [b"%d" % len(saved)]
+        # A module may save the elements of a Python set, whose order differs between processes.
+        return [bytes(sorted(saved))]

@@ -639,6 +639,8 @@ class AppendOnlyFile(Component):
         self.keep_alive(now_ns)
         if self._child.running or self._server.loading or not self.engine.propagation.can_snapshot:
             return
+        if self.writer.measure_sync_ms() >= 1000:
+            return  # a rewrite begins with a sync on this thread
         if self.scheduled:
             if not self._is_rate_limited(now_ns):
                 self.rewrite()

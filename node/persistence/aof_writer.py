@@ -78,6 +78,7 @@ class AofWriter:
         "offset",
         "synced",
         "delayed",
+        "changed_ns",
         "write_error",
         "sync_error",
         "_on_change",
@@ -139,6 +140,8 @@ class AofWriter:
         # due while this differs from `offset`.
         self.synced = 0
         self.delayed = 0  # writes that stopped waiting for a sync (aof_delayed_fsync)
+        # When the first change was flushed since the reader of this field reset it to 0.
+        self.changed_ns = 0
         self.write_error = ""  # why the last write failed; empty after a success
         self.sync_error = ""  # why the last sync failed; empty after a success
         # Called when `durable` has grown, and when the log is disabled.
@@ -191,6 +194,12 @@ class AofWriter:
     def pending_syncs(self) -> int:
         """Syncs that the worker has not finished."""
         return sum(position is not None for _, position in self._retired) + (self._syncing_fd >= 0)
+
+    @property
+    def syncs_each_second(self) -> bool:
+        """Whether the policy is everysec, and no child suspends it."""
+        is_suspended = self.skip_sync_during_child and self._has_child()
+        return self.policy == EVERY_SECOND and not is_suspended
 
     def measure_sync_ms(self) -> int:
         """Return for how many milliseconds the worker's current sync has been running, or 0."""
@@ -352,6 +361,8 @@ class AofWriter:
         if self.descriptor < 0:
             return
         now = self._clock.monotonic_ns()
+        if not self.changed_ns:
+            self.changed_ns = now
         if self._syncing_fd >= 0 and self.policy == EVERY_SECOND and not force:
             if not self._postponed_ns:
                 self._postponed_ns = now
@@ -486,12 +497,11 @@ class AofWriter:
             self._last_sync_ns = ended
             self._succeed_sync(self.mark())
             return
-        if now - self._last_sync_ns >= SECOND_NS:
-            if self._syncing_fd < 0:
-                self._syncing_fd = self.descriptor
-                self._syncing_to = self.mark()
-                self.synced = self.offset
-                self._wakeup.set()
+        if now - self._last_sync_ns >= SECOND_NS and self._syncing_fd < 0:
+            self._syncing_fd = self.descriptor
+            self._syncing_to = self.mark()
+            self.synced = self.offset
+            self._wakeup.set()
             self._last_sync_ns = now
 
     def sync_now(self) -> None:

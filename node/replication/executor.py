@@ -27,7 +27,7 @@ from sentrio.node.engine.transaction import QueuedCommand
 from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM
 from sentrio.node.protocol.resp import Error
 from sentrio.node.replication.stream import StreamParser
-from sentrio.node.replication.sync.frames import FRAME
+from sentrio.node.replication.sync.frames import FRAME, SCRUB
 
 MULTI: Final = b"multi"
 # Values of `propagation-error-behavior`. All others make the process exit.
@@ -51,7 +51,8 @@ class StreamExecutor:
     """The stream of one connection, which ``session`` executes.
 
     ``end`` exits the process at once with an exit code, but may return in tests. ``on_failure`` is
-    called for each command that fails.
+    called for each command that fails. ``compare`` is called with each frame of the scrub, at its
+    place in the stream, and returns whether the data differ from the master's.
     """
 
     __slots__ = (
@@ -61,6 +62,7 @@ class StreamExecutor:
         "_engine",
         "_end",
         "_on_failure",
+        "_compare",
         "_parser",
         "_open",
         "_open_size",
@@ -74,15 +76,17 @@ class StreamExecutor:
         session: Session,
         end: Callable[[int], object],
         on_failure: Callable[[], None],
+        compare: Callable[[list[bytes]], bool],
     ) -> None:
         self.session = session
-        # A command has failed, and nothing after it may be executed.
+        # A command has failed or the data differ, and nothing more may be executed.
         self.halted = False
         # Frames of synchronous replication that have arrived. They are not part of the history.
         self.frames: list[list[bytes]] = []
         self._engine = engine
         self._end = end
         self._on_failure = on_failure
+        self._compare = compare
         self._disk_fails = False  # a guard refuses writes (MISCONF), checked once per chunk
         self._next_warning_ns = 0  # monotonic time of the next log line about it
         self._parser = StreamParser()
@@ -141,6 +145,8 @@ class StreamExecutor:
             assert type(command) is Error
             if argv[0] == FRAME and session.transaction is None:
                 self.frames.append(argv)
+                if len(argv) > 2 and argv[1] == SCRUB:
+                    self.halted = self._compare(argv)
             else:
                 self._handle_error(command, argv[0])
             return

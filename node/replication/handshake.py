@@ -67,6 +67,7 @@ class ReplicaInfo:
     own_id: bytes = b""
     claim: Claim | None = None
     introduction: bytes = b""
+    compares: bool = False  # it wants the frames of the scrub
 
 
 @dataclass(frozen=True, slots=True)
@@ -236,7 +237,8 @@ class ReplicaHandshake:
         if info.address:
             requests.append(encode_request([b"REPLCONF", b"ip-address", info.address]))
             self._outstanding.append("REPLCONF ip-address")
-        requests.append(encode_request([b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"]))
+        own = [b"capa", b"scrub"] if info.compares else []
+        requests.append(encode_request([b"REPLCONF", b"capa", b"eof", b"capa", b"psync2", *own]))
         self._outstanding.append("REPLCONF capa")
         requests.append(encode_request([b"REPLCONF", b"version", info.version]))
         self._outstanding.append("REPLCONF version")

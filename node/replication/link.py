@@ -34,6 +34,7 @@ import contextlib
 import socket
 import traceback
 from math import inf
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -152,6 +153,8 @@ class MasterLink:
         # requested.
         self.resumable = False
         self.input_bytes = 0  # bytes received from masters since CONFIG RESETSTAT
+        # Returns whether a frame of the scrub shows that the data differ from the master's.
+        self.compare: Callable[[list[bytes]], bool] = lambda _: False
         self._server = server
         self._engine = server.engine
         self._config = server.config
@@ -599,6 +602,7 @@ class MasterLink:
             b"" if self._engine.cluster is None else self._engine.cluster.node_id.encode(),
             self.safeguard.make_claim(),
             self._membership.introduce(self._failover.in_progress),
+            compares=True,
         )
 
     async def _send(self, stream: trio.abc.Stream, data: bytes) -> None:
@@ -621,7 +625,7 @@ class MasterLink:
         self._history.lacks_data = False
         session = self._open_session(stream)
         executor = self._executor = StreamExecutor(
-            self._engine, session, self._aof.end, self._count_failure
+            self._engine, session, self._aof.end, self._count_failure, self._compare
         )
         if isinstance(outcome, FullResync):
             self._ack_sender.send_first_ack()
@@ -675,7 +679,7 @@ class MasterLink:
                     if reader.failure is not None:
                         raise reader.failure
         except Halted:
-            raise Diverged("A command of the master has failed.") from None
+            raise Diverged("A command of the master has failed, or the data differ.") from None
         except StreamError as error:
             raise LinkLost(f"Protocol error from the master: {error}") from None
         except EOFError:
@@ -746,6 +750,13 @@ class MasterLink:
         self._forget_history()
         self.safeguard.release()
         self._history.lacks_data = True
+
+    def _compare(self, frame: list[bytes]) -> bool:
+        differs = self.compare(frame)
+        if differs:
+            self._count_failure()
+            self._forget_history()
+        return differs
 
     def _forget_history(self) -> None:
         """Rule out a partial resync: the data will no longer match the history."""

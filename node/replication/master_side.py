@@ -171,6 +171,10 @@ class MasterSide(Component):
         """Pass the stream of this server's master on to its own replicas."""
         self._feed.append(wire)
 
+    def flush(self) -> None:
+        """Queue the whole history for the replicas that are online, so that a frame can follow."""
+        self._feed.flush()
+
     def request_takeover(self, replica: Replica) -> None:
         """Ask a replica in a cluster to start an election at once. Other replicas ignore it."""
         words = [b"CLUSTER", b"FAILOVER", b"FORCE", b"REPLICAID", replica.node_id]
@@ -234,6 +238,8 @@ class MasterSide(Component):
                 replica.capa_eof = True
             elif capability == b"psync2":
                 replica.capa_psync2 = True
+            elif capability == b"scrub":
+                replica.capa_scrub = True
         elif option == b"rdb-only":
             self._replica_of(ctx).snapshot_only = bounded_integer(value, 0, 1) == 1
         elif option == b"rdb-filter-only":

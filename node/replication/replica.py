@@ -66,6 +66,7 @@ class Replica:
         "node_id",
         "capa_eof",
         "capa_psync2",
+        "capa_scrub",
         "is_pre_psync",
         "snapshot_only",
         "snapshot_options",
@@ -96,6 +97,7 @@ class Replica:
         self.node_id = b""  # in a cluster
         self.capa_eof = False  # capa eof: accepts a snapshot that ends with a mark
         self.capa_psync2 = False  # capa psync2: accepts a new replication ID in +CONTINUE
+        self.capa_scrub = False  # capa scrub: compares its data with the frames of the scrub
         self.is_pre_psync = False  # has sent SYNC: neither receives nor acknowledges offsets
         self.snapshot_only = False  # rdb-only: is disconnected after the snapshot
         self.snapshot_options = SnapshotOptions()

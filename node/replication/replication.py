@@ -26,6 +26,7 @@ from sentrio.node.replication.failover import Failover
 from sentrio.node.replication.feed import Feed
 from sentrio.node.replication.history import FAILURES, ID_LENGTH, History, Position, read_failures
 from sentrio.node.replication.link import MasterLink
+from sentrio.node.replication.loss_bound import LossBound
 from sentrio.node.replication.master_side import MasterSide
 from sentrio.node.replication.replica_restrictions import ReplicaRestrictions, redirect_to
 from sentrio.node.replication.restart import Restart
@@ -103,6 +104,7 @@ class Replication(Component):
             supervision,
             restart,
             sync,
+            LossBound(role, feed, aof, sync),
         )
         role.on_change.insert(0, master_side.role_changed)
         role.on_change.append(sync.poke)

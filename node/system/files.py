@@ -104,6 +104,11 @@ class Files:
         """Read up to ``size`` bytes. Return ``b""`` at the end of the file."""
         return os.read(descriptor, size)
 
+    def drop_cache(self, descriptor: int) -> None:
+        """Have the next reads of the file's synced pages go to the disk, where that is possible."""
+        if sys.platform == "linux":
+            os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+
     def write(self, descriptor: int, data: bytes | memoryview) -> int:
         """Write at least one byte of ``data``. Return the number of bytes written."""
         return os.write(descriptor, data)
@@ -163,6 +168,10 @@ class Files:
     def rename(self, old: str, new: str) -> None:
         """Rename the file ``old`` to ``new``, replacing any file of that name."""
         Path(old).replace(new)
+
+    def link(self, old: str, new: str) -> None:
+        """Give the file ``old`` the second name ``new``."""
+        os.link(old, new)
 
     def remove(self, path: str) -> None:
         """Delete the file."""

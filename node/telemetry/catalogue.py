@@ -494,6 +494,27 @@ SYNC_REPLICATION: Final = [
     ),
 ]
 
+SCRUB: Final = [
+    _counter("scrub_passes", "scrub_passes_total", "Completed passes of the scrub."),
+    _counter(
+        "scrub_compared_parts",
+        "scrub_compared_parts_total",
+        "Parts of keys that were compared between a master and its replicas.",
+    ),
+    _counter("scrub_damaged_files", "scrub_damaged_files_total", "Files that were found damaged."),
+    _counter(
+        "scrub_divergences",
+        "scrub_divergences_total",
+        "Times that this replica's data were found to differ from its master's.",
+    ),
+    _gauge("scrub_last_finding_seconds_ago", "", "Age of the last finding. Absent without one."),
+    _counter(
+        "aof_fsync_stalls",
+        "aof_fsync_stalls_total",
+        "Times that writes had to wait, because earlier ones were not on disk after two seconds.",
+    ),
+]
+
 PACKETS: Final = (
     *("ping", "pong", "meet", "fail", "publish", "publishshard", "auth-req", "auth-ack"),
     *("update", "mfstart", "module"),
@@ -608,6 +629,7 @@ SECTIONS: Final = [
     ("Keys", KEYSPACE),
     ("Replication", REPLICATION),
     ("Synchronous replication", SYNC_REPLICATION),
+    ("Damaged and stalled disks", SCRUB),
     ("Cluster", CLUSTER),
     ("TLS", TLS),
     ("Sentinel", SENTINEL),

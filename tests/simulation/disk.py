@@ -434,6 +434,12 @@ class DiskFiles(Files):
 
         self._do(rename)
 
+    def link(self, old: str, new: str) -> None:
+        self._do(lambda: self.disk.point(self._place(new), self._find(old)))
+
+    def drop_cache(self, descriptor: int) -> None:
+        self._opened(descriptor)
+
     def remove(self, path: str) -> None:
         def remove() -> None:
             self._find(path)

@@ -59,6 +59,9 @@ OFFLOADING_SEED: Final = 10
 """With this seed and its multiples, each read that can have a child gets one."""
 PROTECTED_SEED: Final = 3
 """Its multiples have `protected-control` in the worlds ``everything-sync`` and ``shop``."""
+SCRUBBING_SEED: Final = 7
+"""With this seed and its multiples, the scrub makes a pass about every second."""
+SCRUBBING: Final = ("--scrub-cpu-permille", "100")
 HOLD: Final = re.compile(rb"hold:(runnable|sleeping|blocked):([0-9.]+)$")
 OFFLOADING: Final = ("--slow-read-threshold", "0", "--slow-read-max-children", "1")
 
@@ -72,6 +75,11 @@ class Node(Machine):
     @property
     def is_running(self) -> bool:
         return self.up
+
+    def _hear_log(self, message: str) -> None:
+        super()._hear_log(message)
+        if message.startswith("The data differ from the master's"):
+            self.fault = f"the scrub reports: {message}"
 
     def _observe(self, session: Session, command: object, argv: list[bytes]) -> None:
         if session.caller is not None:
@@ -127,6 +135,7 @@ class Simulation:
         self.note = trace.note
         self.processes: list[Process] = []
         self.offloads_reads = False
+        self.scrubs = False
         self.watch = Watch()
         self.masters = MasterWatch()
 
@@ -136,6 +145,7 @@ class Simulation:
         options: tuple[str, ...] = ()
         if program == "node":
             options = (*NODE_OPTIONS, *(OFFLOADING if self.offloads_reads else ()))
+        options += SCRUBBING if self.scrubs and program != "router" else ()
         process = kind(name, self._timeline, self._network, draw, self.note, options)
         self.processes.append(process)
         process.host = f"10.0.0.{len(self.processes)}"
@@ -292,6 +302,7 @@ def run_workload(
 
     async def work(simulation: Simulation) -> dict[str, int]:
         simulation.offloads_reads = seed % OFFLOADING_SEED == 0
+        simulation.scrubs = seed % SCRUBBING_SEED == 0
         workload = make(simulation)
         await workload.run(plan)
         counts = workload.counts + simulation.masters.counts

@@ -41,6 +41,8 @@ SILENT_FAILOVER: Final = DOWN_AFTER + 1.0 + FAILOVER  # a sentinel sends PING on
 REPLICA_TIMEOUT: Final = 1.0
 WRITE_INTERVAL: Final = 0.05
 MAX_USUAL_GAP: Final = 0.25  # between two writes while a shard serves
+DISK_STALL: Final = 8.0
+MAX_LOSS: Final = 2.0 + MAX_USUAL_GAP
 FLAPPING: Final = 60.0
 MIN_SERVING_SHARE: Final = 0.9
 
@@ -221,6 +223,20 @@ async def _stall_disk(round: Round, *, of_master: bool) -> None:
         raise Broken(f"{node.name} has kept its role on a stalled disk")
 
 
+async def _stall_replica(round: Round) -> None:
+    """Stall a replica's disk, or all of the shard's. Writes must then stop in time, and resume."""
+    if round.deployment.persistence != "everysec" or round.draw.random() < 0.5:
+        await _stall_disk(round, of_master=False)
+        return
+    async with expect_service(round, DISK_STALL + FAILOVER, 1, allows_errors=True) as writer:
+        began = trio.current_time()
+        for node in round.shard:
+            _simulated(node).stall_disk(DISK_STALL, blocks_writes=False)
+        await trio.sleep(DISK_STALL - 1)
+        if (span := writer.served[-1] - began) > MAX_LOSS:
+            raise Broken(f"writes were acknowledged for {span:.1f} s without any fsync")
+
+
 # Masters.
 
 
@@ -306,7 +322,7 @@ FAULTS: Final[dict[str, Fault]] = {
     "full master": partial(_fill_disk, of_master=True),
     "full replica": partial(_fill_disk, of_master=False),
     "stalled master": partial(_stall_disk, of_master=True),
-    "stalled replica": partial(_stall_disk, of_master=False),
+    "stalled replica": _stall_replica,
     "unreachable master": _block_master,
     "long request": _send_long_request,
     "long script": _send_long_script,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from sentrio.node.replication.loss_bound import LossBound
 from sentrio.node.replication.sync.handover import DiskHandover
 from sentrio.node.replication.sync.machine.probation import Probation
 from sentrio.node.replication.sync.stalls import StallReports
@@ -49,6 +50,7 @@ def test_a_successors_last_acknowledgement_does_not_remove_it() -> None:
         ("flapping replica", Probation, "is_running", "of the time"),
         ("full master", DiskHandover, "begin_if_needed", "has not served|MISCONF"),
         ("stalled master", DiskHandover, "begin_if_needed", "has kept its role"),
+        ("stalled replica", LossBound, "review", "without any fsync"),
         ("unreachable master", RecordFollower, "_probe_again", "has not served"),
         ("long request", SentinelMachine, "note_stall", "failovers|has got"),
         ("long script", StallReports, "start", "failovers|has got"),

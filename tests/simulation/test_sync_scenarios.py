@@ -27,10 +27,13 @@ def play(
     persistence: str,
     scenario: Callable[[Kind], Awaitable[None]],
     replicas: int = 1,
+    *,
+    scrubs: bool = False,
 ) -> None:
     """Run a scenario on a healthy deployment."""
 
     async def work(simulation: Simulation) -> None:
+        simulation.scrubs = scrubs
         deployment = kind(simulation, random.Random(1), persistence)
         deployment.replica_count = replicas
         deployment.min_sync_replicas = 0

@@ -83,7 +83,9 @@ def replay_stream(reader: LocalServer, wire: bytes) -> None:
     find_component(reader.engine.components, Replication).role.set(is_replica=True)
     session = reader.engine.open_session()
     session.from_master = True
-    StreamExecutor(reader.engine, session, lambda _: None, lambda: None).apply(wire)
+    StreamExecutor(reader.engine, session, lambda _: None, lambda: None, lambda _: False).apply(
+        wire
+    )
     assert not reader.engine.statistics.unexpected
 
 

@@ -96,9 +96,9 @@ async def _is_open(pool: NodePool, address: Address, limit: float) -> bool:
 
 async def _inspect_node(pool: NodePool, node: ServerFacts) -> None:
     with suppress(Unreachable):
-        requests = [["INFO", "server"], ["INFO", "tls"], ["CONFIG", "GET", "*"]]
-        server, tls, settings = await pool.pipeline(node.address, requests)
-        node.info = parse_info(server) | parse_info(tls)
+        requests = [["INFO", "server"], ["INFO", "tls"], ["INFO", "stats"], ["CONFIG", "GET", "*"]]
+        server, tls, stats, settings = await pool.pipeline(node.address, requests)
+        node.info = parse_info(server) | parse_info(tls) | parse_info(stats)
         if isinstance(settings, list):
             node.settings = parse_pairs(settings)
         node.is_open = await _is_open(pool, node.address, pool.timeout)
@@ -137,7 +137,7 @@ async def _inspect_sentinels(
             sentinel.is_open = await _is_open(pool, sentinel.address, OPTIONAL_TIMEOUT_SECONDS)
             connect = pool.open_anonymous if sentinel.is_open else pool.open
             with closing(connect(sentinel.address, OPTIONAL_TIMEOUT_SECONDS)) as connection:
-                sentinel.info = parse_info(await connection.call("INFO", "server", "tls"))
+                sentinel.info = parse_info(await connection.call("INFO", "server", "tls", "stats"))
                 masters = map(parse_pairs, await connection.call("SENTINEL", "MASTERS"))
                 shards = [shard for shard in masters if shard.get("node-id") in ids]
                 for shard in shards:

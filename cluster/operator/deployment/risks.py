@@ -20,6 +20,8 @@ MAX_NAMES: Final = 3
 """Servers named in the text of one finding."""
 RENEWAL_SECONDS: Final = 14 * 86400
 """Certificates with less time left are reported. cert-manager renews its own 30 days ahead."""
+FINDING_SECONDS: Final = 7 * 86400
+"""For how long a finding of the scrub is reported."""
 UNCONFIRMED_AFTER_MS: Final = 3000
 """How long a master waits for its replicas before it answers UNCONFIRMED."""
 ROUTER_TIMEOUT_MS: Final = 30000
@@ -285,6 +287,17 @@ def _check_certificates(_: Topology, inventory: Inventory) -> Iterator[str]:
             )
 
 
+def _check_scrub(_: Topology, inventory: Inventory) -> Iterator[str]:
+    for server in inventory.servers:
+        finding = server.info.get("scrub_last_finding")
+        if finding and int(server.info["scrub_last_finding_seconds_ago"]) < FINDING_SECONDS:
+            yield (
+                f"{server.address} has found damage, and repairs it by itself. {finding}. Its log "
+                "has the details. Check the disk and the memory of its host, and for a replica "
+                "those of its master."
+            )
+
+
 def _describe_time(seconds: int) -> str:
     hours = seconds // 3600
     return f"{hours // 24} days" if hours >= 48 else f"{hours} hours"
@@ -299,5 +312,6 @@ RULES: Final[dict[str, Callable[[Topology, Inventory], Iterable[str]]]] = {
     "settings": _check_settings,
     "timeouts": _check_timeouts,
     "certificate": _check_certificates,
+    "scrub": _check_scrub,
 }
 """The rule for each kind of finding. It yields the texts."""

@@ -59,7 +59,7 @@ SPECIAL_MERGES: Final[dict[bytes, Merge]] = {
     b"script|exists": merge_max,  # the router brings a script to the masters that lack it
     b"latency|reset": merge_max,
     b"lastsave": merge_min,
-    **dict.fromkeys((b"save", b"bgrewriteaof", *NODE_SETTINGS), take_first),
+    **dict.fromkeys((b"save", b"bgrewriteaof", b"scrub", *NODE_SETTINGS), take_first),
 }
 
 ReportMerge = Callable[[list[bytes], list[bytes]], bytes]

@@ -113,7 +113,7 @@ class SyncReplication(Component):
         self._pause = pause
         self._restart = restart
         self._control = control
-        self._file = StateFile(server)
+        self.file = StateFile(server)
         self._sentinels = SentinelConnections(server, "SYNC-VOTE", VoteResponse, self._receive)
         self._timer = trio.CancelScope()  # its deadline is the machine's
         self._depth = 0  # of nested events
@@ -163,20 +163,20 @@ class SyncReplication(Component):
     def note_damage(self, damage: str) -> bool:
         """Record that the data being loaded are incomplete. Return False if that has failed."""
         try:
-            state = self._file.load() or SavedState(generate_id(self.engine.keyspace.random))
+            state = self.file.load() or SavedState(generate_id(self.engine.keyspace.random))
         except ConfigError as error:
             self._server.log.warning(str(error))
             return False
         state.note_damage(damage)
-        self._file.save(state)
-        return not self._file.is_stale
+        self.file.save(state)
+        return not self.file.is_stale
 
     def _start_machine(self) -> None:
         """Make the machine, if the node takes part or has a record to empty. Raises ConfigError."""
         if self.machine is not None or not self._config.values("sync-sentinels"):
             return
         random = self.engine.keyspace.random
-        state = self._file.load()
+        state = self.file.load()
         if state is None and not self.is_enabled:
             return
         history = self._history
@@ -578,7 +578,7 @@ class SyncReplication(Component):
 
     def tick(self, now_ns: int) -> None:
         self.poke()
-        if self._file.is_stale:
+        if self.file.is_stale:
             self.save()
 
     def keep_alive(self, now_ns: int) -> None:
@@ -605,9 +605,9 @@ class SyncReplication(Component):
 
     def save(self) -> None:
         if self.handover.is_stalled:
-            self._file.is_stale = True
+            self.file.is_stale = True
         elif self.machine is not None:
-            self._file.save(self.machine.state)
+            self.file.save(self.machine.state)
 
     def is_master(self) -> bool:
         return not self._role.is_replica

@@ -7,9 +7,11 @@ for a failover. Only replicas that take part in synchronous replication are sent
     SYNCFRAME RECORD <record>     the in-sync set has changed
     SYNCFRAME TAKEOVER ""         the master's disk has a fault, and the replica is to replace it
 
-Such a replica acknowledges each chunk of the stream, and names the last lease that it has granted,
-or 0. It leaves LEASE out while it is not fit to be a member, and adds DISK-FAULT while it should
-not take over (:mod:`.handover`)::
+Any Sentrio replica also gets ``SYNCFRAME SCRUB`` (:mod:`sentrio.node.scrub.comparison`).
+
+An in-sync replica acknowledges each chunk of the stream, and names the last lease that it has
+granted, or 0. It leaves LEASE out while it is not fit to be a member, and adds DISK-FAULT while it
+should not take over (:mod:`.handover`)::
 
     REPLCONF ACK <offset> [DISK-FAULT 1] LEASE <number>
 """
@@ -24,6 +26,7 @@ FRAME: Final = b"SYNCFRAME"
 LEASE: Final = b"LEASE"
 RECORD: Final = b"RECORD"
 TAKEOVER: Final = b"TAKEOVER"
+SCRUB: Final = b"SCRUB"
 DISK_FAULT: Final = b"DISK-FAULT"
 NO_LEASE: Final = -1  # in place of the number, if there is no LEASE
 

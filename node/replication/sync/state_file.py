@@ -30,12 +30,21 @@ class StateFile:
 
     def __init__(self, server: Server) -> None:
         self.is_stale = False
-        self._path = server.config.path("sync-state-file")
+        self.path = server.config.path("sync-state-file")
         server.config.pin_path("sync-state-file")
         self._server = server
         self._files = server.files
         self._warn = once_per_text(server.log.warning)
         self._written = b""
+
+    @property
+    def is_written(self) -> bool:
+        """Whether the file should have what this process has last saved."""
+        return bool(self._written) and not self.is_stale
+
+    def invalidate(self) -> None:
+        """Have the file written again, although the state is unchanged."""
+        self.is_stale = True
 
     def load(self) -> SavedState | None:
         """Return the state, or None if there is no file. Raises ConfigError.
@@ -43,7 +52,7 @@ class StateFile:
         A damaged file is set aside. The state is then that of a new node, which names the damage.
         """
         try:
-            found = read_file(self._path, self._files)
+            found = read_file(self.path, self._files)
             SEAL.check(found)
             return decode(SavedState, found)
         except FileNotFoundError:
@@ -52,18 +61,18 @@ class StateFile:
             fault = explain(error)
             if error.errno != errno.EIO:
                 raise ConfigError(
-                    f"Can't read {self._path}: {fault}. Remove the file to start as a node that is "
+                    f"Can't read {self.path}: {fault}. Remove the file to start as a node that is "
                     "in no in-sync set."
                 ) from None
         except ValueError as error:
             fault = str(error)
         server = self._server
         damage = (
-            f"{self._path} is damaged at offset 0: {fault}. This node keeps its data, but cannot "
+            f"{self.path} is damaged at offset 0: {fault}. This node keeps its data, but cannot "
             "prove that they have all acknowledged writes."
         )
         server.log.warning(damage)
-        set_aside(self._path, self._files, server.clock.wall(), server.log.warning)
+        set_aside(self.path, self._files, server.clock.wall(), server.log.warning)
         state = SavedState(generate_id(server.engine.keyspace.random), damage=damage)
         self.save(state)
         return state
@@ -74,10 +83,10 @@ class StateFile:
         if content == self._written and not self.is_stale:
             return
         try:
-            replace_file(self._path, content, 0o644, self._files, self._warn)
+            replace_file(self.path, content, 0o644, self._files, self._warn)
         except OSError as error:
             self.is_stale = True
-            self._warn(f"Can't write {self._path}: {explain(error)}. It is tried again.")
+            self._warn(f"Can't write {self.path}: {explain(error)}. It is tried again.")
         else:
             self.is_stale = False
             self._written = content

@@ -37,6 +37,7 @@ from sentrio.node.rdb.packed import (
 )
 from sentrio.node.structures.collection import Collection, Limits
 from sentrio.node.structures.digest import hash_bytes, hash_digest, mix, mix_number
+from sentrio.node.structures.part import Part
 from sentrio.node.types.hash.value import MAX_DEADLINE_MS, Hash
 
 OBJECT_TYPE: Final = 4
@@ -183,6 +184,22 @@ def mix_value(digest: int, value: Hash) -> int:
             pair ^= hash_bytes(EXPIRING_FIELD_MARKER)
         digest ^= hash_digest(pair)
     return digest
+
+
+def read_part(value: Hash, part: Part) -> list[bytes]:
+    names = part.names
+    if names is None:
+        # A replica may have been sent the hash without its expired fields.
+        if value.expired_fields(part.now, 1):
+            return []
+        part.next_cursor, names = value.scan(part.cursor, part.count)
+        part.names = names
+    words = [b"%d" % len(value)] if names else []
+    for field in names:
+        text = value.get(field)
+        if text is not None:
+            words += [text, b"%d" % (value.deadline(field) or 0)]
+    return words
 
 
 CODEC: Final = Codec(

@@ -27,6 +27,7 @@ HASH_TYPE: Final = DataType(
     codec=codec.CODEC,
     rewrite=codec.rewrite,
     digest=codec.mix_value,
+    read_part=codec.read_part,
     make_index=ExpiringHashes,
     make_portable=codec.make_portable,
     packed_kind=PACKED_HASH,

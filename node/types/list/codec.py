@@ -37,6 +37,7 @@ from sentrio.node.structures.listpack import (
     SIZE_SAFETY_LIMIT_BYTES,
     measure_entry,
 )
+from sentrio.node.structures.part import Part
 from sentrio.node.types.list.value import List
 
 OBJECT_TYPE: Final = 1
@@ -164,6 +165,11 @@ def mix_value(digest: int, value: List) -> int:
     for element in value:
         digest = mix(digest, element)
     return digest
+
+
+def read_part(value: List, part: Part) -> list[bytes]:
+    start, stop = part.take_range(len(value))
+    return [b"%d" % len(value), *value.range(start, stop)]
 
 
 CODEC: Final = Codec(

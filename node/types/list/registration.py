@@ -24,6 +24,7 @@ LIST_TYPE: Final = DataType(
     codec=codec.CODEC,
     rewrite=codec.rewrite,
     digest=codec.mix_value,
+    read_part=codec.read_part,
     packed_kind=PACKED_LIST,
     list_elements=iter,
     make_samples=_make_samples,

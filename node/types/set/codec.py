@@ -32,6 +32,7 @@ from sentrio.node.rdb.packed import (
 )
 from sentrio.node.structures.collection import Collection, Limits
 from sentrio.node.structures.digest import hash_bytes, mix_number
+from sentrio.node.structures.part import Part
 from sentrio.node.types.set.members import HASHTABLE, INTSET, LISTPACK
 from sentrio.node.types.set.value import Set
 
@@ -114,6 +115,14 @@ def mix_value(digest: int, value: Set) -> int:
     for member in value:
         digest ^= hash_bytes(member)
     return digest
+
+
+def read_part(value: Set, part: Part) -> list[bytes]:
+    names = part.names
+    if names is None:
+        part.next_cursor, names = value.scan(part.cursor, part.count)
+        part.names = names
+    return [b"%d" % len(value), *[member for member in names if member in value]]
 
 
 CODEC: Final = Codec((SET, SET_INTSET, SET_LISTPACK), load, choose_type, save)

@@ -25,6 +25,7 @@ SET_TYPE: Final = DataType(
     codec=codec.CODEC,
     rewrite=codec.rewrite,
     digest=codec.mix_value,
+    read_part=codec.read_part,
     packed_kind=PACKED_SET,
     list_elements=iter,
     list_buckets=lambda value: bucket_sizes(value.elements),

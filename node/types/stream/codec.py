@@ -19,8 +19,9 @@ from sentrio.node.rdb.input import RdbInput
 from sentrio.node.rdb.output import write_string
 from sentrio.node.structures.collection import Limits
 from sentrio.node.structures.digest import mix, mix_number
+from sentrio.node.structures.part import Part
 from sentrio.node.system.heap import read_items, read_pairs
-from sentrio.node.types.stream.entry_id import MAX_UINT64
+from sentrio.node.types.stream.entry_id import MAX_ID, MAX_UINT64, format_id
 from sentrio.node.types.stream.producers import Producers
 from sentrio.node.types.stream.reader import StreamReader
 from sentrio.node.types.stream.value import Stream
@@ -117,6 +118,16 @@ def mix_value(digest: int, value: Stream) -> int:
             for word in entry.words:
                 digest = mix(digest, word)
     return digest
+
+
+def read_part(value: Stream, part: Part) -> list[bytes]:
+    words = [b"%d" % len(value), format_id(value.last_id)]
+    entries = value.read(part.cursor, MAX_ID, part.count)
+    for entry in entries:
+        words += [format_id(entry.id), *entry.words]
+    if entries and entries[-1].id < value.last_id:
+        part.next_cursor = entries[-1].id + 1
+    return words
 
 
 CODEC: Final = Codec(STREAMS, load, choose_type, save)

@@ -53,6 +53,7 @@ STREAM_TYPE: Final = DataType(
     codec=codec.CODEC,
     rewrite=rewrite,
     digest=codec.mix_value,
+    read_part=codec.read_part,
     components=[ProducerCleanup],
     make_index=ProducerIndex,
     make_samples=_make_samples,

@@ -15,6 +15,8 @@ from sentrio.node.rdb.input import RdbInput
 from sentrio.node.rdb.output import write_string
 from sentrio.node.structures.collection import Limits
 from sentrio.node.structures.digest import mix, mix_number
+from sentrio.node.structures.part import Part
+from sentrio.node.types.string import hyperloglog
 
 OBJECT_TYPE: Final = 0
 """Redis's object type number, which is mixed into the digest."""
@@ -42,6 +44,21 @@ def rewrite(key: bytes, value: bytes | bytearray) -> Iterator[list[bytes]]:
 def mix_value(digest: int, value: bytes | bytearray) -> int:
     digest = mix_number(digest, OBJECT_TYPE)
     return mix(digest, value)
+
+
+def read_part(value: bytes | bytearray, part: Part) -> list[bytes]:
+    # PFCOUNT changes the header of a HyperLogLog on a replica too, and its form depends on a
+    # directive. So only the registers count.
+    if value.startswith(hyperloglog.MAGIC) and len(value) > hyperloglog.HEADER_BYTES:
+        if hyperloglog.is_dense(value) or value[4] == hyperloglog.SPARSE:
+            registers = bytearray(hyperloglog.REGISTERS)
+            try:
+                hyperloglog.merge(registers, value)
+            except hyperloglog.CorruptHllError:
+                return []
+            return [bytes(registers)]
+    start, stop = part.take_range(len(value))
+    return [b"%d" % len(value), bytes(value[start:stop])]
 
 
 CODEC: Final = Codec((STRING,), load, choose_type, save)

@@ -31,6 +31,7 @@ STRING_TYPE: Final = DataType(
     codec=codec.CODEC,
     rewrite=codec.rewrite,
     digest=codec.mix_value,
+    read_part=codec.read_part,
     copy=copy,
     encoding=encoding,
 )

@@ -40,6 +40,7 @@ from sentrio.node.rdb.packed import (
 )
 from sentrio.node.structures.collection import Collection, Limits
 from sentrio.node.structures.digest import hash_digest, mix, mix_number
+from sentrio.node.structures.part import Part
 from sentrio.node.types.zset.value import SortedSet
 
 OBJECT_TYPE: Final = 3
@@ -164,6 +165,14 @@ def mix_value(digest: int, value: SortedSet) -> int:
     for member, score in value.items():
         digest ^= hash_digest(mix(mix(0, member), format_exact(score)))
     return digest
+
+
+def read_part(value: SortedSet, part: Part) -> list[bytes]:
+    start, stop = part.take_range(len(value))
+    words = [b"%d" % len(value)]
+    for score, member in value.range(start, stop):
+        words += [member, format_exact(score) if score else b"0"]  # only some encodings keep -0
+    return words
 
 
 CODEC: Final = Codec((ZSET, ZSET_2, ZSET_ZIPLIST, ZSET_LISTPACK), load, choose_type, save)

@@ -31,6 +31,7 @@ ZSET_TYPE: Final = DataType(
     codec=codec.CODEC,
     rewrite=codec.rewrite,
     digest=codec.mix_value,
+    read_part=codec.read_part,
     packed_kind=PACKED_ZSET,
     list_elements=iter,
     list_buckets=_list_buckets,

@@ -41,7 +41,9 @@ class Stream:
         self.master, sock = self.server.server.network.pair()
         self.sock = sock
         session = self.server.engine.open_session()
-        execution = StreamExecutor(self.server.engine, session, lambda _: None, lambda: None)
+        execution = StreamExecutor(
+            self.server.engine, session, lambda _: None, lambda: None, lambda _: False
+        )
         self.heard = 0
         self.grown = b""
         self.reader = MasterReader(

@@ -1,0 +1,171 @@
+"""Bounds what a power cut can lose with ``appendfsync everysec``, even if fsync stalls.
+
+A master accepts no write while one that is ``MAX_AGE_NS`` old is durable neither in its own
+append-only file nor in that of an in-sync replica. Further writes wait, and reads go on. A router
+sends the requests of many clients over one connection, so after ``MAX_POSTPONEMENT_MS`` its writes
+are refused instead.
+
+There is no bound while ``no-appendfsync-on-rewrite`` suspends the syncs, which is that directive's
+purpose, or before the first rewrite of a log that has just been enabled.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from sentrio.node.engine.command import Command
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.engine.guards import STAGE_LOSS_BOUND
+from sentrio.node.engine.information import Section
+from sentrio.node.engine.reply_marks import ACCESS_WRITE
+from sentrio.node.persistence.aof import ON
+from sentrio.node.persistence.aof_writer import SECOND_NS
+from sentrio.node.persistence.misconf import reject_writes
+from sentrio.node.replication.sync.availability import MAX_POSTPONEMENT_MS
+
+if TYPE_CHECKING:
+    from sentrio.node.engine.session import Session
+    from sentrio.node.persistence.aof import AppendOnlyFile
+    from sentrio.node.protocol.resp import Reply
+    from sentrio.node.replication.feed import Feed
+    from sentrio.node.replication.role import Role
+    from sentrio.node.replication.sync.component import SyncReplication
+
+MAX_AGE_NS: Final = 2 * SECOND_NS
+MAX_SPANS: Final = 64  # beyond that, the last one grows
+STALLED: Final = (
+    b"MISCONF Errors writing to the AOF file: fsync has stalled, here and on all in-sync replicas. "
+    b"Writes are refused until one of these disks works again."
+)
+
+
+@dataclass(slots=True)
+class _Span:
+    """The changes between two ticks: when they began, and where they end in file and history."""
+
+    began_ns: int
+    logged: int
+    offset: int
+
+
+class LossBound(Component):
+    """Tracks the age of the changes that are not durable, and holds up writes."""
+
+    def __init__(self, role: Role, feed: Feed, aof: AppendOnlyFile, sync: SyncReplication) -> None:
+        super().__init__(sync.engine)
+        self._role = role
+        self._feed = feed
+        self._aof = aof
+        self._writer = aof.writer
+        self._sync = sync
+        self._spans: deque[_Span] = deque()  # the oldest first
+        self._is_guarding = False
+        self._held_since_ns = 0  # when the first write was held up; 0: none is
+        self._is_refusing = False
+        self._stalls = 0
+        aof.writer.on_progress.append(self.review)
+
+    def review(self) -> None:
+        """Forget the changes that have become durable, and resume writes if the bound permits."""
+        if self.engine.suspension.is_active:
+            return  # the next tick does it
+        self._drop_durable()
+        now = self.engine.clock.monotonic_ns()
+        # The guard must be in place before the bound is reached, which may be between two ticks.
+        is_near = self._measure_margin(now) <= self._measure_notice()
+        if is_near and not self._is_guarding:
+            self.engine.guards.add(STAGE_LOSS_BOUND, self.guard)
+        elif self._is_guarding and not is_near:
+            self.engine.guards.remove(self.guard)
+        self._is_guarding = is_near
+
+    def _drop_durable(self) -> None:
+        spans, writer = self._spans, self._writer
+        if self._aof.state != ON or not writer.syncs_each_second:
+            spans.clear()
+            writer.changed_ns = 0
+        if writer.changed_ns:
+            began = spans.pop().began_ns if len(spans) == MAX_SPANS else writer.changed_ns
+            spans.append(_Span(began, writer.logged, self._feed.written))
+            writer.changed_ns = 0
+        replicated = self._find_durable_on_members() if spans else -1
+        while spans and (spans[0].logged <= writer.durable or spans[0].offset <= replicated):
+            spans.popleft()
+
+    def _find_durable_on_members(self) -> int:
+        """Return the offset up to which some in-sync replica has synced its file, or -1."""
+        in_sync = self._sync.in_sync
+        offsets = [
+            replica.logged
+            for replica in self._feed.replicas.values()
+            if in_sync and replica.progress and in_sync.record.find((replica.progress.member.run,))
+        ]
+        return max(offsets, default=-1)
+
+    def _measure_margin(self, now_ns: int) -> int:
+        """Return the nanoseconds until the oldest change reaches the bound."""
+        # After an error, another guard refuses writes.
+        if not self._spans or self._role.is_replica or self._writer.error:
+            return 2 * MAX_AGE_NS
+        return self._spans[0].began_ns + MAX_AGE_NS - now_ns
+
+    def _measure_notice(self) -> int:
+        return 2 * SECOND_NS // self.engine.config.integer("hz")
+
+    def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
+        """Postpone or refuse writes while the bound is exceeded."""
+        now = self.engine.clock.monotonic_ns()
+        if self._measure_margin(now) > 0 or command.name == b"ping":
+            return None
+        # The commands of a script, or of a transaction over several shards, cannot wait.
+        is_inner = session.caller is not None or session.running is not None
+        if self._is_refusing and (is_inner or session.is_proxy):
+            return reject_writes(session, command, argv, STALLED)
+        if is_inner:
+            return None
+        reply = self.engine.blocking.postpone_if(session, command, argv, _may_write)
+        if session.blocked is not None:
+            session.blocked.is_paused = True  # it is dropped if the client gives up
+            self._note_held(now)
+        return reply
+
+    def _note_held(self, now_ns: int) -> None:
+        if not self._held_since_ns:
+            self._held_since_ns = now_ns
+            self._stalls += 1
+            self.engine.log.warning(
+                "Writes of two seconds ago are not on disk yet. Further writes wait for fsync."
+            )
+
+    def tick(self, now_ns: int) -> None:
+        self.review()
+        if not self._held_since_ns:
+            return
+        if self._measure_margin(now_ns) > 0:
+            self._held_since_ns = 0
+            self._is_refusing = False
+            self.engine.log.notice("Writes no longer wait for fsync.")
+        elif self._is_refusing or now_ns - self._held_since_ns < MAX_POSTPONEMENT_MS * 1_000_000:
+            return
+        else:
+            self._is_refusing = True
+        self.engine.blocking.resume_postponed()
+
+    def idle_time(self) -> float:
+        if not self._spans:
+            return 0.0 if self._held_since_ns else MAX_IDLE_SECONDS
+        left = self._measure_margin(self.engine.ended_ns) - self._measure_notice()
+        return 0.0 if self._held_since_ns else min(MAX_IDLE_SECONDS, max(0, left) / SECOND_NS)
+
+    def sections(self) -> Sequence[Section]:
+        return (Section("Stats", lambda: [("aof_fsync_stalls", self._stalls)]),)
+
+    def reset_statistics(self) -> None:
+        self._stalls = 0
+
+
+def _may_write(command: Command, argv: list[bytes]) -> bool:
+    return command.access == ACCESS_WRITE and not command.name.endswith(b"_ro")

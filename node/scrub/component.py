@@ -1,0 +1,137 @@
+"""Runs the jobs of the scrub again and again, within a share of the processor's time."""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Awaitable, Callable, Sequence
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from sentrio.node.engine.command import Group
+from sentrio.node.engine.component import Component
+from sentrio.node.engine.information import Fields, Section
+from sentrio.node.protocol.resp import Reply, Status
+
+if TYPE_CHECKING:
+    from sentrio.node.engine.session import Session
+    from sentrio.node.server.server import Server
+
+GROUP: Final = Group("server")
+
+PACE: Final = "scrub-cpu-permille"
+REQUESTED_PERMILLE: Final = 250  # the least pace of a pass that SCRUB has started
+SLICE_NS: Final = 1_000_000  # of work between two pauses
+MIN_STEP_NS: Final = 250_000  # what a step is taken to cost, with its thread or its message
+PASS_NS: Final = 60_000_000  # the same for a pass. At a pace of 1, passes are a minute apart.
+
+
+class Scrub(Component):
+    """The pace and the findings. A pass runs each of ``jobs``, which call :meth:`pause`."""
+
+    def __init__(self, server: Server) -> None:
+        super().__init__(server.engine)
+        self.server = server
+        self.jobs: list[Callable[[], Awaitable[None]]] = []
+        self.compared_parts = 0
+        self._passes = 0
+        self._damaged_files = 0
+        self._divergences = 0
+        self._last_finding = ""
+        self._found_at = 0.0  # in Unix seconds
+        self._is_requested = False
+        self._is_running = False
+        self._spent_ns = 0  # since the last pause
+        self._scope = trio.CancelScope()  # of the current pass, and of the pause before it
+        server.config.on_change(PACE, self._restart)
+
+    def groups(self) -> Sequence[Group]:
+        return (GROUP,)
+
+    @GROUP.command(
+        "scrub",
+        1,
+        "admin noscript",
+        since="8.8.0",
+        complexity="O(1)",
+        summary="Verifies the server's files and its replicas' data in the background, now.",
+    )
+    def scrub(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Return a status at once. The pass has ended when ``scrub_in_progress`` is 0."""
+        self._is_requested = True
+        self._restart()
+        return Status(b"Background scrub started")
+
+    def _restart(self) -> None:
+        self._scope.cancel()
+
+    async def run(self) -> None:
+        while True:
+            with trio.CancelScope() as self._scope:
+                self._is_running = False
+                if not self._is_requested:
+                    await self._sleep(PASS_NS)
+                self._is_running = True
+                for job in self.jobs:
+                    await self._run_job(job)
+                await trio.lowlevel.checkpoint()  # a request may have come during the last step
+                self._passes += 1
+                self._is_requested = False
+
+    async def _run_job(self, job: Callable[[], Awaitable[None]]) -> None:
+        try:
+            if not self.server.loading:
+                await job()
+        except Exception:
+            # A bug in the scrub must not end the server.
+            self.engine.statistics.unexpected += 1
+            self.server.log.unexpected_error("the scrub", traceback.format_exc())
+
+    async def pause(self, began_ns: int) -> None:
+        """Account for a step that began at this monotonic time, and wait as the pace demands."""
+        self._spent_ns += max(MIN_STEP_NS, self.engine.clock.monotonic_ns() - began_ns)
+        if self._spent_ns >= SLICE_NS:
+            spent, self._spent_ns = self._spent_ns, 0
+            await self._sleep(spent)
+
+    async def _sleep(self, spent_ns: int) -> None:
+        pace = max(self.server.config.integer(PACE), REQUESTED_PERMILLE * self._is_requested)
+        await trio.sleep(spent_ns / 1e9 * (1000 - pace) / pace if pace else inf)
+
+    # Findings.
+
+    def note_damage(self, text: str) -> None:
+        """Count a damaged file. The caller logs it. ``text`` names the file and the fault."""
+        self._damaged_files += 1
+        self._note(text)
+
+    def note_divergence(self, text: str) -> None:
+        """Count a difference from the master's data. The caller logs it."""
+        self._divergences += 1
+        self._note(text)
+
+    def _note(self, text: str) -> None:
+        self._last_finding = text.encode("unicode_escape").decode()
+        self._found_at = self.engine.clock.wall()
+
+    def sections(self) -> Sequence[Section]:
+        return (Section("Stats", self._collect),)
+
+    def _collect(self) -> Fields:
+        fields: Fields = [
+            ("scrub_in_progress", int(self._is_running or self._is_requested)),
+            ("scrub_passes", self._passes),
+            ("scrub_compared_parts", self.compared_parts),
+            ("scrub_damaged_files", self._damaged_files),
+            ("scrub_divergences", self._divergences),
+        ]
+        if self._last_finding:
+            age = max(0, int(self.engine.clock.wall() - self._found_at))
+            fields.append(("scrub_last_finding", self._last_finding))
+            fields.append(("scrub_last_finding_seconds_ago", age))
+        return fields
+
+    def reset_statistics(self) -> None:
+        self._passes = self.compared_parts = self._damaged_files = self._divergences = 0
+        self._last_finding = ""

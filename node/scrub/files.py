@@ -1,0 +1,229 @@
+"""Verifies a running server's files, and has damaged ones written again from memory.
+
+Files are read in a thread, and past the kernel's cache where the system permits. A damaged file
+stays in place until its replacement is complete, so that a crash meanwhile still finds the damage.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from sentrio.node.persistence.aof import ON
+from sentrio.node.persistence.aof_checksums import AofFormatError, AofVerifier
+from sentrio.node.persistence.aof_lengths import MARK_BYTES, SUFFIX
+from sentrio.node.persistence.aof_manifest import manifest_name
+from sentrio.node.rdb.crc64 import crc64
+from sentrio.node.scrub.small_files import check_sealed, describe_error, verify_small_file
+from sentrio.node.system.checksums import COMMENT_SEAL
+from sentrio.node.system.files import explain
+
+if TYPE_CHECKING:
+    from sentrio.node.persistence.aof import AppendOnlyFile
+    from sentrio.node.persistence.snapshots import Snapshots
+    from sentrio.node.scrub.component import Scrub
+
+CHUNK_BYTES: Final = 32 * 1024
+MAX_KEPT_FILES: Final = 12  # by one process, so that a failing disk is not filled with them
+RDB_MAGICS: Final = (b"REDIS", b"VALKEY")
+RDB_END_BYTES: Final = 9  # the opcode EOF, and the checksum
+FIRST_CHECKSUMMED_RDB: Final = b"REDIS0005"
+
+
+class RdbVerifier:
+    """Verifies the checksum of an RDB file, which is fed in chunks."""
+
+    def __init__(self) -> None:
+        self._crc = 0
+        self._end = b""  # the last bytes, which are not in `_crc` yet
+
+    def feed(self, data: bytes) -> None:
+        """Add the next bytes."""
+        data = self._end + data
+        self._crc = crc64(data[:-RDB_END_BYTES], self._crc)
+        self._end = data[-RDB_END_BYTES:]
+
+    @property
+    def is_intact(self) -> bool:
+        """Whether the file has ended with its checksum, or with the 0 that stands for none."""
+        stored = int.from_bytes(self._end[1:], "little")
+        return self._end.startswith(b"\xff") and stored in (0, crc64(b"\xff", self._crc))
+
+
+class DataFiles:
+    """The jobs that verify the append-only file and the snapshot."""
+
+    def __init__(self, scrub: Scrub, aof: AppendOnlyFile, snapshots: Snapshots) -> None:
+        self._scrub = scrub
+        self._server = scrub.server
+        self._files = scrub.server.files
+        self._aof = aof
+        self._snapshots = snapshots
+        self._reported = ""  # a damaged file of the log, which the next rewrite supersedes
+        self._kept = 0
+        scrub.jobs += [self._verify_manifest, self._verify_log, self._verify_snapshot]
+
+    def list_log(self) -> list[str]:
+        """Return the paths of the files that have the log's data now."""
+        directory = self._aof.directory
+        files = directory.manifest.files if self._aof.state == ON else []
+        return [directory.path_of(file.name) for file in files]
+
+    def set_aside(self, paths: Iterable[str], label: str) -> str:
+        """Give files a second name, which outlasts their replacement. Return what was done."""
+        suffix = f".{label}-{int(self._server.clock.wall())}"
+        outcomes = []
+        for path in paths:
+            if self._kept == MAX_KEPT_FILES:
+                outcomes.append(f"{path} is not set aside, since many files have been.")
+                continue
+            try:
+                self._files.link(path, path + suffix)
+            except OSError as error:
+                outcomes.append(f"{path} cannot be set aside: {explain(error)}.")
+            else:
+                self._kept += 1
+                outcomes.append(f"{path} is set aside as {path}{suffix}.")
+        return " ".join(outcomes)
+
+    def _report(self, path: str, fault: str) -> None:
+        text = f"{path} is damaged: {fault}"
+        self._scrub.note_damage(text)
+        outcome = self.set_aside([path], "damaged")
+        self._server.log.warning(f"{text}. {outcome} The data are written again from memory.")
+
+    async def _verify_manifest(self) -> None:
+        directory = self._aof.directory
+        starts = {manifest_name(directory.name): 0, directory.name + SUFFIX: MARK_BYTES}
+        for name, start in starts.items():
+            await verify_small_file(
+                self._scrub,
+                directory.path_of(name),
+                partial(_check_from, start),
+                lambda: directory.persist(directory.manifest),
+                lambda: self._aof.state == ON,
+            )
+
+    async def _verify_log(self) -> None:
+        aof = self._aof
+        directory = aof.directory
+        if self._reported in self.list_log():
+            aof.schedule()  # the rewrite may have failed
+            return
+        lengths: dict[str, int] = {}
+        if aof.state == ON:
+            await self._files.run_in_thread(
+                lambda _: lengths.update(directory.lengths.read(directory.path)[1]), 0
+            )
+        for file in directory.manifest.files:
+            path = directory.path_of(file.name)
+            is_open = self.list_log()[-1:] == [path]
+            if is_open and aof.writer.write_error:
+                continue  # it may end within a batch
+            length = aof.writer.offset if is_open else lengths.get(file.name, 0)
+            is_current = partial(self._is_in_log, path)
+            if fault := await self._verify(path, length, is_current, is_growing=is_open):
+                self._reported = path
+                self._report(path, fault)
+                aof.schedule()
+                return
+
+    def _is_in_log(self, path: str) -> bool:
+        return path in self.list_log()
+
+    async def _verify_snapshot(self) -> None:
+        """Verify the snapshot if the server maintains it, and would load it at its next start."""
+        config, snapshots = self._server.config, self._snapshots
+        path, last_save = config.path("dbfilename"), snapshots.last_save
+
+        def is_current() -> bool:
+            is_used = bool(config.save_points()) and not config.boolean("appendonly")
+            is_settled = snapshots.last_ok and not snapshots.scheduled
+            return is_used and is_settled and snapshots.last_save == last_save
+
+        if fault := await self._verify(path, 0, is_current, is_snapshot=True):
+            self._report(path, fault)
+            snapshots.scheduled = True
+
+    async def _verify(
+        self,
+        path: str,
+        length: int,
+        is_current: Callable[[], bool],
+        *,
+        is_growing: bool = False,
+        is_snapshot: bool = False,
+    ) -> str:
+        """Return what is wrong with a file of at least ``length`` bytes, or "".
+
+        Of a growing file, only so many bytes are read. The result is "" unless the file is still
+        current in the end.
+        """
+        files = self._files
+        opened: list[int] = []
+        try:
+            if is_current():
+                await files.run_in_thread(lambda _: opened.append(files.open(path)), 0)
+                is_rdb = is_snapshot or path.endswith(".rdb")
+                verifier = RdbVerifier() if is_rdb else AofVerifier()
+                fault = await self._read(opened[0], verifier, length, is_current, is_growing)
+            else:
+                fault = ""
+        except AofFormatError as error:
+            fault = f"{error.reason} at offset {error.offset}"
+        except OSError as error:
+            # There is no snapshot before the first save.
+            fault = "" if is_snapshot and error.errno == errno.ENOENT else describe_error(error)
+        finally:
+            with trio.CancelScope(shield=True), contextlib.suppress(OSError):
+                for descriptor in opened:  # closing a file that was deleted meanwhile is slow
+                    await files.run_in_thread(files.close, descriptor)
+        return fault if is_current() else ""
+
+    async def _read(
+        self,
+        descriptor: int,
+        verifier: RdbVerifier | AofVerifier,
+        length: int,
+        is_current: Callable[[], bool],
+        is_growing: bool,
+    ) -> str:
+        files = self._files
+        chunks: list[bytes] = []
+        offset = 0
+        await files.run_in_thread(files.drop_cache, descriptor)
+        while is_current():
+            size = min(CHUNK_BYTES, length - offset) if is_growing else CHUNK_BYTES
+            await files.run_in_thread(lambda n: chunks.append(files.read(descriptor, n)), size)
+            chunk = chunks.pop()
+            if not chunk:
+                break
+            if not offset and _has_no_checksum(chunk, verifier):
+                return ""
+            began = self._server.clock.monotonic_ns()
+            verifier.feed(chunk)
+            offset += len(chunk)
+            await self._scrub.pause(began)
+        if offset < length:
+            return f"it ends at offset {offset}, but {length} bytes were written"
+        if isinstance(verifier, RdbVerifier):
+            return "" if verifier.is_intact else "its content does not match its checksum"
+        if verifier.verified < offset:
+            return f"it ends within the batch at offset {verifier.verified}"
+        return ""
+
+
+def _check_from(start: int, found: bytes) -> str:
+    return check_sealed(COMMENT_SEAL, found[start:])
+
+
+def _has_no_checksum(start: bytes, verifier: RdbVerifier | AofVerifier) -> bool:
+    """Return whether a file is from a server so old that it cannot be verified."""
+    if isinstance(verifier, AofVerifier):
+        return start.startswith(RDB_MAGICS)  # a snapshot and commands in one file
+    return b"REDIS0001" <= start[: len(FIRST_CHECKSUMMED_RDB)] < FIRST_CHECKSUMMED_RDB

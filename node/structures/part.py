@@ -1,0 +1,40 @@
+"""A part of a value, of bounded size, that a master and its replica compare."""
+
+from __future__ import annotations
+
+from typing import Final
+
+MAX_PART_BYTES: Final = 64 * 1024
+"""About how large a part is, unless a single element is larger."""
+
+
+class Part:
+    """Says which elements a data type's ``read_part`` is to describe.
+
+    cursor          where the part begins, in the type's own terms; 0 for the first one
+    count           about how many elements it has
+    names           None on the master. A type without a fixed order sets it there to the elements
+                    that it has chosen, and gets those on the replica.
+    now             the master's time, in Unix milliseconds; 0 on the replica
+    next_cursor     set by the type, unless this is the last part
+    """
+
+    __slots__ = ("cursor", "count", "names", "now", "next_cursor")
+
+    def __init__(self, cursor: int, count: int, names: list[bytes] | None, now: int) -> None:
+        self.cursor = cursor
+        self.count = count
+        self.names = names
+        self.now = now
+        self.next_cursor = 0
+
+    def take_range(self, length: int) -> tuple[int, int]:
+        """Return the start and stop of the part in a sequence, and set ``next_cursor``.
+
+        >>> part = Part(4, 4, None, 0)
+        >>> part.take_range(9), part.next_cursor
+        ((4, 8), 8)
+        """
+        stop = min(self.cursor + self.count, length)
+        self.next_cursor = stop if stop < length else 0
+        return min(self.cursor, stop), stop
