@@ -113,7 +113,7 @@ class AofLoader:
             replay.close()
 
     def _check_length(self, name: str, valid: int) -> None:
-        """Raise DamagedFile if more than ``valid`` bytes of a file are known to have been synced."""
+        """Raise DamagedFile if a file had more than ``valid`` bytes that were synced."""
         synced = self._directory.synced.get(name, 0)
         if valid < synced:
             reason = f"Its data end there, but {synced} bytes had been synced"
