@@ -347,9 +347,9 @@ def test_a_damaged_snapshot_ends_the_start(damage: str) -> None:
         lines = messages(node.log)
         assert re.search(
             rf"# Bad file format reading the RDB file {re.escape(str(path))} at offset \d+: .",
-            lines[-3],
+            lines[-5],
         )
-        assert lines[-2].endswith(f"redis-check-rdb {path}")
+        assert lines[-4].endswith(f"redis-check-rdb {path}")
         assert lines[-1] == "# Fatal error loading the DB, check server logs. Exiting."
         assert (path.read_bytes(), path.stat().st_mtime_ns) == (bytes(content), before)
 
