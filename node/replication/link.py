@@ -33,8 +33,8 @@ from __future__ import annotations
 import contextlib
 import socket
 import traceback
-from math import inf
 from collections.abc import Callable
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 import trio

@@ -14,10 +14,11 @@ from sentrio.node.structures.part import MAX_PART_BYTES
 from sentrio.sentinel.checksums import find_damage
 from tests.simulation.contents import describe_data
 from tests.simulation.machine import Machine
-from tests.simulation.process import CONFIG_FILE, Process
+from tests.simulation.process import Process
 from tests.simulation.test_scenarios import Story, story, until
 from tests.simulation.test_sync_scenarios import play
 from tests.workload.deployment import TAGS
+from tests.workload.platform import CONFIG_FILE
 from tests.workload.sync_deployment import SyncCluster
 
 LOGGING: Final = ("--appendonly", "yes", "--save", "", "--repl-diskless-sync-delay", "0")
@@ -37,7 +38,7 @@ DATA: Final = [
     ("JSON.SET", "document", "$", '{"balance": 1000}'),
 ]
 # Each changes a late part of its key, and none the key's length.
-DIFFERENCES: Final = {
+DIFFERENCES: Final[dict[str, list[tuple[str, ...]]]] = {
     "string": [("SETRANGE", "string", str(2 * MAX_PART_BYTES), "x")],
     "volatile": [("PEXPIREAT", "volatile", "4000000000001")],
     "list": [("LSET", "list", "590", "x")],
