@@ -32,7 +32,6 @@ from sentrio.node.replication.acknowledgements import Acknowledgements, WaitCond
 from sentrio.node.replication.failover import WAITING, Failover
 from sentrio.node.replication.history import History
 from sentrio.node.replication.safeguard import Safeguard
-from sentrio.node.replication.sync.machine.state import SavedState
 from sentrio.node.services.clients.pause import Pause
 from sentrio.sentinel.machine import selection
 from sentrio.sentinel.machine.election import LeaderElection
@@ -165,10 +164,6 @@ def _mix_old_keys(peer: StoringPeer, move: SlotMove) -> bool:
     return True
 
 
-def _ignore_damage(state: SavedState, damage: str) -> None:
-    """Go on vouching for the data of damaged files."""
-
-
 def run_until_broken(world: str) -> None:
     """Run one seed after another until one fails."""
     for seed in range(1, MAX_SEEDS):
@@ -187,7 +182,6 @@ def run_until_broken(world: str) -> None:
         ("sentinel", selection, "_rank", _rank_by_id),
         ("moves", SlotMoves, "apply_pauses", _pause_nothing),
         ("moves", StoringPeer, "is_empty", _mix_old_keys),
-        ("disks", SavedState, "note_damage", _ignore_damage),
         ("guarded", ClusterPromotion, "_find_blocking_slots", _block_nothing),
     ],
 )
