@@ -195,7 +195,7 @@ class ShardLog(TaskComponent, ShardDriver):
         self._shard.record()
         if is_durable and self.has_aof():
             sync.sync_aof()
-        offset = sync.written()
+        _, offset = sync.position()  # pings and messages after the last write need no commit
         if await await_commit(sync):
             await wait_for_script(self.engine)
             if sync.in_sync is in_sync:
