@@ -33,6 +33,7 @@ from __future__ import annotations
 import contextlib
 import socket
 import traceback
+from collections.abc import Callable
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -152,6 +153,8 @@ class MasterLink:
         # requested.
         self.resumable = False
         self.input_bytes = 0  # bytes received from masters since CONFIG RESETSTAT
+        # Returns whether a frame of the scrub shows that the data differ from the master's.
+        self.compare: Callable[[list[bytes]], bool] = lambda _: False
         self._server = server
         self._engine = server.engine
         self._config = server.config
@@ -293,7 +296,7 @@ class MasterLink:
     def leave(self) -> None:
         """Disconnect from the master, and have none from now on."""
         self._end()
-        self._abandon_data()
+        self.abandon_data()
         self._history.lacks_data = False
         self.host = ""
         self.port = 0
@@ -599,6 +602,7 @@ class MasterLink:
             b"" if self._engine.cluster is None else self._engine.cluster.node_id.encode(),
             self.safeguard.make_claim(),
             self._membership.introduce(self._failover.in_progress),
+            compares=True,
         )
 
     async def _send(self, stream: trio.abc.Stream, data: bytes) -> None:
@@ -621,7 +625,7 @@ class MasterLink:
         self._history.lacks_data = False
         session = self._open_session(stream)
         executor = self._executor = StreamExecutor(
-            self._engine, session, self._aof.end, self._count_failure
+            self._engine, session, self._aof.end, self._count_failure, self._compare
         )
         if isinstance(outcome, FullResync):
             self._ack_sender.send_first_ack()
@@ -675,7 +679,7 @@ class MasterLink:
                     if reader.failure is not None:
                         raise reader.failure
         except Halted:
-            raise Diverged("A command of the master has failed.") from None
+            raise Diverged("A command of the master has failed, or the data differ.") from None
         except StreamError as error:
             raise LinkLost(f"Protocol error from the master: {error}") from None
         except EOFError:
@@ -728,7 +732,7 @@ class MasterLink:
             self._aof,
             outcome,
             receive,
-            self._abandon_data,
+            self.abandon_data,
         )
         await transfer.run(rest)
         self._selected = transfer.stream_db
@@ -741,11 +745,18 @@ class MasterLink:
         self._history.failures += 1
         self._membership.diverge()
 
-    def _abandon_data(self) -> None:
+    def abandon_data(self) -> None:
         """Note that the data will no longer be a copy of the master's."""
         self._forget_history()
         self.safeguard.release()
         self._history.lacks_data = True
+
+    def _compare(self, frame: list[bytes]) -> bool:
+        differs = self.compare(frame)
+        if differs:
+            self._count_failure()
+            self._forget_history()
+        return differs
 
     def _forget_history(self) -> None:
         """Rule out a partial resync: the data will no longer match the history."""

@@ -104,6 +104,11 @@ class Files:
         """Read up to ``size`` bytes. Return ``b""`` at the end of the file."""
         return os.read(descriptor, size)
 
+    def drop_cache(self, descriptor: int) -> None:
+        """Have the next reads of the file's synced pages go to the disk, where that is possible."""
+        if sys.platform == "linux":
+            os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+
     def write(self, descriptor: int, data: bytes | memoryview) -> int:
         """Write at least one byte of ``data``. Return the number of bytes written."""
         return os.write(descriptor, data)
@@ -164,6 +169,10 @@ class Files:
         """Rename the file ``old`` to ``new``, replacing any file of that name."""
         Path(old).replace(new)
 
+    def link(self, old: str, new: str) -> None:
+        """Give the file ``old`` the second name ``new``."""
+        os.link(old, new)
+
     def remove(self, path: str) -> None:
         """Delete the file."""
         Path(path).unlink()
@@ -190,6 +199,10 @@ class Files:
     def is_folder(self, path: str) -> bool:
         """Return whether ``path`` is a folder."""
         return Path(path).is_dir()
+
+    def identify(self, path: str) -> int:
+        """Return a number that tells a file or folder from its copies: the inode."""
+        return Path(path).stat().st_ino
 
     def sync_folder(self, path: str) -> None:
         """Flush new names and renames in the folder to disk, where the system supports it."""

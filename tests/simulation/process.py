@@ -10,7 +10,7 @@ from typing import Final
 
 import trio
 
-from sentrio.node.config import Config, make_config
+from sentrio.node.config import Config, ConfigFileError, make_config
 from sentrio.node.engine.engine import Engine
 from sentrio.node.replication.sync.stall_reporter import ThreadState
 from sentrio.node.server.server import LoadFailed, Server
@@ -121,6 +121,7 @@ class Process:
         self.server: Server | None = None
         self.run_number = 0
         self.fault = ""  # a fault of the server itself, which must never have one
+        self.may_refuse_config = False  # its config file may be damaged
         self.clock_rate = 1.0  # from the next start on
         self.clock: VirtualClock
         self.files: DiskFiles
@@ -179,6 +180,13 @@ class Process:
         self.note(f"its disk stalls for {seconds} s")
         self.disk.stalled_until = self.timeline.now + seconds
         self._blocked_until = self.disk.stalled_until if blocks_writes else 0.0
+
+    def fail_syncs(self, seconds: float) -> None:
+        """Let each sync of a file fail for so long."""
+        self.note(f"its syncs fail for {seconds} s")
+        self.disk.has_failing_syncs = True
+        heal = partial(setattr, self.disk, "has_failing_syncs", False)
+        self.timeline.after(seconds, heal)
 
     def hold_up(self, seconds: float, state: ThreadState) -> None:
         """Let the server's current step take so long. What it sends is delayed until then."""
@@ -251,7 +259,12 @@ class Process:
             self._wanted = trio.Event()
             self.network.silence(self.host, False)
             with trio.CancelScope() as self._scope:
-                await self._run()
+                try:
+                    await self._run()
+                except ConfigFileError as error:
+                    if not self.may_refuse_config:
+                        raise
+                    self.note(f"does not start: {error}")
 
     def _compose(self, config: Config, log: Log, network: HostNetwork, seed: int) -> Server:
         """Return the server that is to run, with ``clock`` and ``files``."""
@@ -276,10 +289,13 @@ class Process:
         config.adopt("dir", HOME)
         if CONFIG_FILE in self.disk.names:
             config.file = HOME + CONFIG_FILE
-            config.read_text(read_file(config.file, self.files), config.file)
+            self._read_config(config)
         config.read_options([word.encode() for word in self._list_options()])
         config.check()
         return config
+
+    def _read_config(self, config: Config) -> None:
+        config.read_text(read_file(config.file, self.files), config.file)
 
     async def _run(self) -> None:
         self.run_number += 1

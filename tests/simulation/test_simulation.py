@@ -57,6 +57,7 @@ runpy.run_module("tests.simulation", run_name="__main__", alter_sys=True)
 # Every world runs one seed, and these cheaper ones run more. `tests/long seeds` runs thousands.
 SEEDS = {
     "cross-slot": 5,
+    "disks": 8,
     "replication": 8,
     "sync": 8,
 }

@@ -141,8 +141,20 @@ def test_a_member_keeps_its_data_while_its_former_run_seems_connected() -> None:
     assert shard.run(2) == ["record a", "a acknowledges 2", "record a,b"]
 
 
-def test_a_member_that_has_lost_its_disk_needs_an_operator() -> None:
+def test_a_good_copy_stands_in_for_a_member_that_is_back_without_its_disk() -> None:
     shard = start_with_write("ab", ALWAYS)
+    shard.cut_power("ab")
+    shard["a"].node.disk = Disk.make_empty()
+    shard.restart("b")
+    assert shard.run(10) == []
+    shard.restart("a")
+    assert shard.run(10)[0] == "record b"
+    assert len(shard["b"].data) == 1
+
+
+def test_a_member_that_has_lost_its_disk_needs_an_operator_without_a_good_copy() -> None:
+    shard = start_with_write("ab")
+    shard["a"].sync_aof()
     shard.cut_power("ab")
     shard["b"].node.disk = Disk.make_empty()
     shard.restart("ab")
@@ -152,6 +164,42 @@ def test_a_member_that_has_lost_its_disk_needs_an_operator() -> None:
         "record a",
         "writes after offset 1 may be lost in epoch 3: an operator has accepted their loss",
     ]
+
+
+def damage(shard: Scenario, names: str) -> None:
+    """Let nodes that have stopped find their logs damaged from the start."""
+    for name in names:
+        disk = shard[name].disk
+        assert disk.state is not None
+        disk.state.note_damage("The log is damaged.")
+        disk.written = disk.synced = Disk.make_empty().written
+
+
+def test_a_good_copy_replaces_a_damaged_master_without_a_loss() -> None:
+    shard = start_with_write("ab", ALWAYS)
+    shard.cut_power("ab")
+    damage(shard, "a")
+    shard.restart("ab")
+    assert shard.run(6) == ["record b"]
+    shard["a"].follow("b")
+    assert shard.run(2) == ["record b,a"]
+    assert (len(shard["a"].data), shard["a"].machine.state.damage) == (1, "")
+
+
+@pytest.mark.parametrize(("policy", "names"), [(ALWAYS, "ab"), (EVERY_SECOND, "a")])
+def test_a_damaged_shard_without_a_good_copy_stops(policy: str, names: str) -> None:
+    shard = start_with_write("ab", policy)
+    shard.cut_power("ab")
+    damage(shard, names)
+    shard.restart("a")
+    assert shard.run(5) == []
+    has_stopped = shard["a"].machine.lacks_good_copy
+    assert not has_stopped  # the other member may have a good copy
+    shard.restart("b")
+    assert shard.run(10) == []
+    assert shard["a"].machine.lacks_good_copy
+    shard["b"].accept_loss()
+    assert shard.run(0.01)[0] == "record b"
 
 
 def test_the_only_member_notices_that_its_log_is_too_short() -> None:
