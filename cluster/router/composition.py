@@ -17,6 +17,7 @@ from sentrio.node.module_api.component import Modules
 from sentrio.node.persistence import aof, snapshots
 from sentrio.node.replication import acknowledgements, failover, master_side, replication
 from sentrio.node.scripting import functions, scripts
+from sentrio.node.scrub import component as scrub
 from sentrio.node.server.server import Server
 from sentrio.node.services import pubsub
 from sentrio.node.services.access import commands as acl
@@ -59,6 +60,7 @@ REMOTE: Final[Sequence[Group]] = (
     functions.GROUP,
     aof.GROUP,
     snapshots.GROUP,
+    scrub.GROUP,
     acknowledgements.GROUP,
     failover.GROUP,
     master_side.GROUP,

@@ -20,6 +20,8 @@ OWN: Final = {
     *("slave_failed_commands", "host_id"),
     *("slow_read_children", "slow_read_waiting", "slow_read_memory", "total_slow_reads"),
     *("slow_read_fork_failures", "slow_read_memory_failures"),
+    *("aof_fsync_stalls", "scrub_in_progress", "scrub_passes", "scrub_compared_parts"),
+    *("scrub_damaged_files", "scrub_divergences"),
 }
 # New in 7.2 or later, and in Sentrio.
 SINCE_7_0: Final = {

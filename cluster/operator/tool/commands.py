@@ -54,6 +54,7 @@ RISKS = (
     "settings",
     "timeouts",
     "certificate",
+    "scrub",
 )
 """The kinds in `deployment/risks.py`, which is too slow to import for shell completion."""
 
