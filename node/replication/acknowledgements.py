@@ -109,6 +109,7 @@ class Acknowledgements(Component):
         return sum(
             replica.streaming
             and not replica.has_diverged
+            and not replica.is_archiver
             and replica.session.last_read_ms // 1000 >= since
             for replica in self._feed.replicas.values()
         )
@@ -152,6 +153,7 @@ class Acknowledgements(Component):
         return sum(
             replica.streaming
             and not replica.has_diverged
+            and not replica.is_archiver
             and (replica.logged if condition.needs_fsync else replica.offset) >= condition.position
             for replica in self._feed.replicas.values()
         )

@@ -5,7 +5,8 @@ of the hub joins what the batch has added, and queues this one bytes object for 
 are ONLINE.
 
 A replica that lags, after a resync, is sent the backlog in chunks, the next one whenever its
-output buffer is empty. So what several lagging replicas need is in memory only once.
+output buffer is empty. So what several lagging replicas need is in memory only once. An
+archiver is always served like that, a few times per second, so it adds no work to a batch.
 """
 
 from __future__ import annotations
@@ -144,6 +145,12 @@ class Feed:
         replica.session.on_drained = lambda: self._catch_up(replica)
         self._catch_up(replica)
 
+    def serve_archiver(self, replica: Replica) -> None:
+        """Send an archiver the stream up to the current offset."""
+        replica.requested = self._history.offset
+        if not replica.unsent:
+            self._catch_up(replica)
+
     def _catch_up(self, replica: Replica) -> None:
         """Send more of the backlog. Called when the replica's output buffer is empty."""
         backlog = self._history.backlog
@@ -151,6 +158,8 @@ class Feed:
             return
         if backlog is None or not backlog.holds(replica.position):
             replica.kill()  # the history has been replaced
+            return
+        if replica.is_archiver and replica.position >= replica.requested:
             return
         data = backlog.read(replica.position, self.chunk_size)
         if data:

@@ -70,6 +70,7 @@ GROUP: Final = Group("server")
 SECOND_NS: Final = 1_000_000_000
 MAX_ADDRESS_BYTES: Final = 255  # bytes
 NODE_ID_LENGTH: Final = 40
+MAX_ARCHIVE_AGE_MS: Final = 1 << 42
 FIRST_VALKEY: Final = 9  # the first version of Valkey in which fields of hashes expire
 
 PING: Final = encode_request([b"PING"])
@@ -115,6 +116,10 @@ class MasterSide(Component):
         self.full_syncs = 0
         self.partial_syncs = 0
         self.failed_partial_syncs = 0
+        # An archiver has reported to this node, and the monotonic time of the archive's newest
+        # instant according to that report; None: the archive has none yet.
+        self.is_archived = False
+        self._archived_ns: int | None = None
         # By session ID: all clients that have sent REPLCONF, PSYNC or SYNC. Those whose PSYNC or
         # SYNC was accepted are in the feed as well.
         self._known: dict[int, Replica] = {}
@@ -160,6 +165,7 @@ class MasterSide(Component):
         self.full_syncs = 0
         self.partial_syncs = 0
         self.failed_partial_syncs = 0
+        self.is_archived = False
 
     def role_changed(self) -> None:
         """Adapt to a change of the role, which changes the source of the stream."""
@@ -236,6 +242,13 @@ class MasterSide(Component):
                 replica.capa_psync2 = True
         elif option == b"rdb-only":
             self._replica_of(ctx).snapshot_only = bounded_integer(value, 0, 1) == 1
+        elif option == b"archiver" and ctx.client_class != CLASS_REPLICA:
+            self._replica_of(ctx).is_archiver = bounded_integer(value, 0, 1) == 1
+        elif option == b"archive-age":
+            age_ms = bounded_integer(value, -1, MAX_ARCHIVE_AGE_MS)
+            self.is_archived = True
+            now_ns = self.engine.clock.monotonic_ns()
+            self._archived_ns = None if age_ms < 0 else now_ns - age_ms * 1_000_000
         elif option == b"rdb-filter-only":
             self._set_rdb_filter(self._replica_of(ctx), value)
         elif option == b"version":
@@ -285,6 +298,10 @@ class MasterSide(Component):
         if replica.offset < 0:
             self._tune_for_outages(replica)
         self._synchronizer.on_ack(replica)
+        if replica.is_archiver:
+            replica.offset = offset
+            self._feed.serve_archiver(replica)
+            return
         if replica.progress is not None:
             self.members.acknowledge(replica, argv)
         self.acknowledgements.on_ack(replica, offset, -1 if logged is None else logged)
@@ -479,7 +496,7 @@ class MasterSide(Component):
 
     def disconnect_all(self) -> None:
         """Disconnect all replicas, which must resync since the history has changed."""
-        for replica in self.replicas:
+        for replica in self._list_fed():
             replica.disconnect()
 
     # Periodic work.
@@ -489,14 +506,17 @@ class MasterSide(Component):
         self.keep_alive(now_ns)
 
     def keep_alive(self, now_ns: int) -> None:
-        for replica in self.replicas:
+        for replica in self._list_fed():
             self._check_lag(replica)
         if now_ns - self._second_ns >= SECOND_NS:
             self._second_ns = now_ns
             self._run_cron(now_ns)
 
     def idle_time(self) -> float:
-        synchronizing = any(replica.state != ONLINE for replica in self.replicas)
+        synchronizing = any(
+            not replica.streaming if replica.is_archiver else replica.state != ONLINE
+            for replica in self._feed.replicas.values()
+        )
         return 0.0 if synchronizing else MAX_IDLE_SECONDS
 
     def _check_lag(self, replica: Replica) -> None:
@@ -536,7 +556,7 @@ class MasterSide(Component):
                 feed.append_control(PING)
         limit = config.integer("repl-timeout") * 1000
         now = self.engine.keyspace.now
-        for replica in self.replicas:
+        for replica in self._list_fed():
             streamed = replica.sync is not None and replica.sync.streamed
             if replica.streaming:
                 if not replica.is_pre_psync and now - replica.session.last_read_ms > limit:
@@ -570,7 +590,11 @@ class MasterSide(Component):
 
     @property
     def replicas(self) -> list[Replica]:
-        """All replicas whose PSYNC or SYNC was accepted."""
+        """All replicas whose PSYNC or SYNC was accepted, without archivers."""
+        return [replica for replica in self._feed.replicas.values() if not replica.is_archiver]
+
+    def _list_fed(self) -> list[Replica]:
+        """Return the replicas and the archivers."""
         return list(self._feed.replicas.values())
 
     def list_successors(self) -> list[Replica]:
@@ -582,19 +606,28 @@ class MasterSide(Component):
         """Return address, port and offset of each replica that receives the stream, for ROLE."""
         return [
             [replica.host.encode(), b"%d" % replica.port, b"%d" % max(0, replica.offset)]
-            for replica in self._feed.replicas.values()
+            for replica in self.replicas
             if replica.streaming
         ]
 
+    def describe_archive(self) -> Fields:
+        """Return the field of INFO about the archive, if an archiver has reported to this node."""
+        if not self.is_archived:
+            return []
+        if self._archived_ns is None:
+            return [("archive_age_seconds", -1)]
+        age_ns = self.engine.clock.monotonic_ns() - self._archived_ns
+        return [("archive_age_seconds", age_ns // SECOND_NS)]
+
     def describe_replicas(self) -> Fields:
         """Return the fields of INFO about replicas."""
-        fields: Fields = [("connected_slaves", len(self._feed.replicas))]
+        fields: Fields = [("connected_slaves", len(self.replicas))]
         if self.acknowledgements.guarding:
             good = self.acknowledgements.count_good()
             fields.append(("min_slaves_good_slaves", good))
         now = self.engine.keyspace.now
         # As in Redis, a replica whose sync failed to start is counted, but not listed.
-        listed = [each for each in self._feed.replicas.values() if each.state != UNKNOWN]
+        listed = [each for each in self.replicas if each.state != UNKNOWN]
         for number, replica in enumerate(listed):
             lag = now // 1000 - replica.session.last_read_ms // 1000 if replica.streaming else 0
             fields.append(

@@ -68,6 +68,8 @@ class Replica:
         "capa_psync2",
         "is_pre_psync",
         "snapshot_only",
+        "is_archiver",
+        "requested",
         "snapshot_options",
         "since",
         "sync",
@@ -98,6 +100,10 @@ class Replica:
         self.capa_psync2 = False  # capa psync2: accepts a new replication ID in +CONTINUE
         self.is_pre_psync = False  # has sent SYNC: neither receives nor acknowledges offsets
         self.snapshot_only = False  # rdb-only: is disconnected after the snapshot
+        # An archiver copies the stream, but cannot take over, so it never counts as a replica. It
+        # stays in CATCHING_UP, and each ACK requests the stream up to the current offset.
+        self.is_archiver = False
+        self.requested = 0
         self.snapshot_options = SnapshotOptions()
         self.since = 0  # when it asked for a full resync, Unix milliseconds
         self.sync: FullSync | None = None  # the snapshot that it gets; set only in WAIT_BGSAVE_END
@@ -121,6 +127,8 @@ class Replica:
         """The replica's name in log lines."""
         if self.session.socket.is_unix:
             return f"client id #{self.session.id}"
+        if self.is_archiver:
+            return f"{self.host}:<archiver>"
         return f"{self.host}:{self.port or '<unknown-replica-port>'}"
 
     @property

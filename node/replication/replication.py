@@ -433,7 +433,7 @@ class Replication(Component):
         self.link.input_bytes = 0
 
     def _watch(self) -> object:
-        if self.is_replica or self.master_side.replicas:
+        if self.is_replica or self.master_side.replicas or self.master_side.is_archived:
             return object()  # never cached: sentinels choose a replica by these fields
         history = self.history
         return (
@@ -463,6 +463,7 @@ class Replication(Component):
             ("repl_backlog_size", self._config.integer("repl-backlog-size")),
             ("repl_backlog_first_byte_offset", 0 if backlog is None else backlog.start + 1),
             ("repl_backlog_histlen", 0 if backlog is None else len(backlog)),
+            *self.master_side.describe_archive(),
         ]
 
     def _collect_stats(self) -> Fields:

@@ -3,7 +3,7 @@
 Behaviour and log lines follow ``startBgsaveForReplication``, ``sendBulkToSlave``,
 ``updateSlavesWaitingBgsave`` and ``shouldStartChildReplication`` in replication.c of Redis 7.2.
 Unlike there, `repl-diskless-sync-delay` does not apply to a client that wants only the snapshot: a
-backup keeps writes paused until every master has forked.
+backup keeps writes paused until every master has forked. Nor does it apply to an archiver.
 """
 
 from __future__ import annotations
@@ -89,6 +89,7 @@ class Synchronizer:
             self._config.boolean("repl-diskless-sync")
             and replica.capa_eof
             and not replica.snapshot_only
+            and not replica.is_archiver
             and self._config.integer("repl-diskless-sync-delay")
         ):
             log.notice("Delay next BGSAVE for diskless SYNC")
@@ -112,7 +113,7 @@ class Synchronizer:
         if not waiting:
             return
         config = self._config
-        is_urgent = any(replica.snapshot_only for replica in waiting)
+        is_urgent = any(replica.snapshot_only or replica.is_archiver for replica in waiting)
         if config.boolean("repl-diskless-sync") and not is_urgent:
             enough = config.integer("repl-diskless-sync-max-replicas")
             waited = self._engine.keyspace.now - min(replica.since for replica in waiting)

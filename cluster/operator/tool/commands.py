@@ -5,10 +5,12 @@ Shell completion imports this module, so each command imports its implementation
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
+from click.core import ParameterSource
 
 from sentrio.cluster.operator.cli.options import (
     ADDRESS,
@@ -16,6 +18,11 @@ from sentrio.cluster.operator.cli.options import (
     common_options,
     make_context_settings,
     take_network,
+)
+from sentrio.cluster.operator.tool.archive import (
+    DEFAULT_FOLLOW_TIMEOUT_SECONDS,
+    DEFAULT_MARK_PAUSE_SECONDS,
+    DEFAULT_RETENTION,
 )
 from sentrio.cluster.operator.tool.backup import DEFAULT_MAX_PAUSE_SECONDS
 from sentrio.cluster.operator.tool.move_options import OWNER, REPORT, STRAY
@@ -670,40 +677,81 @@ def import_(
     exit_codes=EXIT_CODES,
     examples={
         "sentrio cluster backup 7000 backup": "Save all data to the new folder `backup`.",
+        "sentrio cluster backup 7000 --follow s3://backups/shop --retention 30d": (
+            "Archive continuously, so that any second of the last 30 days can be restored."
+        ),
     },
 )
 @click.argument("entry", type=ADDRESS)
-@click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
+@click.argument("destination", metavar="DEST", type=click.Path(file_okay=False))
+@click.option(
+    "--follow",
+    is_flag=True,
+    help="Keep running, and archive snapshots and all writes for `restore --to`. DEST may then "
+    "be an s3:// URL.",
+)
+@click.option(
+    "--retention",
+    default=DEFAULT_RETENTION,
+    show_default=True,
+    metavar="DURATION",
+    help="With --follow, how far back the archive reaches: a number and s, m, h or d.",
+)
 @click.option(
     "--max-pause",
     type=click.FloatRange(min=0, min_open=True, max=10),
-    default=DEFAULT_MAX_PAUSE_SECONDS,
-    show_default=True,
     metavar="SECONDS",
-    help="How long writes may be paused while the masters fork. If that is not enough, they "
-    "continue, and the backup tries again.",
+    help="How long writes may be paused at a time. If that is not enough, they continue, and the "
+    f"backup tries again. The default is {DEFAULT_MAX_PAUSE_SECONDS:g}, or "
+    f"{DEFAULT_MARK_PAUSE_SECONDS:g} with --follow.",
 )
 @backup_options
 @click.option("--dry-run", is_flag=True, help="Show the files without writing them.")
 @common_options
 def backup_(
     entry: Address | None,
-    folder: Path,
-    max_pause: float,
+    destination: str,
+    follow: bool,
+    retention: str,
+    max_pause: float | None,
     users: bool,
     stall_timeout: float,
     **options: Any,
 ) -> None:
-    """Save a cluster or a single server to FOLDER.
+    """Save a cluster or a single server to the folder DEST.
 
     The backup has the keys and functions of all shards as of one instant, the users, and a manifest
     with checksums.
     """
+    if follow:
+        _follow(entry, destination, retention, max_pause or DEFAULT_MARK_PAUSE_SECONDS, options)
+        return
     from sentrio.cluster.operator.tool.backup import saving
 
-    request = saving.BackupRequest(folder, users, max_pause, stall_timeout)
+    source = click.get_current_context().get_parameter_source("retention")
+    if "://" in destination or source is ParameterSource.COMMANDLINE:
+        raise click.UsageError("A URL and --retention need --follow.")
+    pause = max_pause or DEFAULT_MAX_PAUSE_SECONDS
+    request = saving.BackupRequest(Path(destination), users, pause, stall_timeout)
     runner = start_run(options, entry)
     runner(lambda: saving.back_up(runner.pool, request, runner.display))
+
+
+def _follow(
+    entry: Address | None, location: str, retention: str, max_pause: float, options: dict[str, Any]
+) -> None:
+    from sentrio.cluster.operator.tool.archive import archiver, times
+
+    if options["dry_run"]:
+        raise click.UsageError("--follow and --dry-run cannot be combined.")
+    try:
+        request = archiver.FollowRequest(location, times.parse_duration(retention), max_pause)
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="--retention") from None
+    if click.get_current_context().get_parameter_source("timeout") is ParameterSource.DEFAULT:
+        options["timeout"] = DEFAULT_FOLLOW_TIMEOUT_SECONDS
+    runner = start_run(options, entry)
+    runner(lambda: archiver.follow(runner.pool, request, runner.display))
 
 
 @cluster.command(
@@ -713,6 +761,9 @@ def backup_(
         "sentrio cluster restore 7000 backup --flush --yes": "Replace all data by that backup.",
         "sentrio cluster restore 7000 backup/shard-1.rdb --replace --yes": (
             "Add the keys of one RDB file to the existing ones."
+        ),
+        "sentrio cluster restore 7000 archive --to '5m ago' --match 'cart:*' --replace": (
+            "Bring back the carts of five minutes ago from an archive."
         ),
     },
 )
@@ -724,6 +775,26 @@ def backup_(
     help="Accept a target with data, and overwrite the keys and libraries that the backup has.",
 )
 @click.option("--flush", is_flag=True, help="First delete all keys and libraries of the target.")
+@click.option(
+    "--to",
+    metavar="TIME",
+    help="Restore this time from the archive at PATH, a folder or an s3:// URL. Write it like "
+    "2030-01-31T12:00:00Z (local time without a zone), like '5m ago', as Unix seconds, or as "
+    "`latest`.",
+)
+@click.option(
+    "--match",
+    metavar="PATTERN",
+    help="Restore only the keys that match this glob-style pattern, and no functions, indexes or "
+    "users.",
+)
+@click.option(
+    "--loadmodule",
+    "modules",
+    multiple=True,
+    metavar="MODULE",
+    help="With --to, a module that the archived servers had loaded. May be repeated.",
+)
 @backup_options
 @journal_option
 @confirmation_options
@@ -733,6 +804,9 @@ def restore(
     verify: bool,
     replace: bool,
     flush: bool,
+    to: str | None,
+    match: str | None,
+    modules: tuple[str, ...],
     users: bool,
     stall_timeout: float,
     folder: Path | None,
@@ -741,24 +815,53 @@ def restore(
     """Load a backup into a cluster or a single server.
 
     PATH is the folder of a backup, an RDB file of Sentrio, Redis or Valkey, or a folder of such
-    files. All of it is verified before anything is written. The target may have any number of
-    shards. If a restore was interrupted, this continues it.
+    files. With --to, it is an archive of `backup --follow`. All of it is verified before anything
+    is written. The target may have any number of shards. If the restore of a backup was
+    interrupted, this continues it.
     """
     from sentrio.cluster.operator.cli.run import make_display, run_command
     from sentrio.cluster.operator.tool import journal
+    from sentrio.cluster.operator.tool.archive import times
     from sentrio.cluster.operator.tool.backup import restoring
 
     if replace and flush:
         raise click.UsageError("--replace and --flush cannot be combined.")
+    if flush and match is not None:
+        raise click.UsageError("--flush would also delete the keys that --match leaves out.")
     # The folder of a node is often named after its port.
     has_entry = len(words) > 1 and (words[0].isdecimal() or not Path(words[0]).exists())
     entry = ADDRESS(words[0]) if has_entry else None
-    paths = [Path(word) for word in words[has_entry:]]
-    if verify:
-        display = make_display(options)
-        run_command(lambda: restoring.verify_only(paths, display), display)
-    else:
+    sources = words[has_entry:]
+    if to is None and (modules or any("://" in source for source in sources)):
+        raise click.UsageError("A URL and --loadmodule need --to.")
+    if to is not None and len(sources) > 1:
+        raise click.UsageError("--to takes one archive.")
+    try:
+        time = None if to is None else times.parse_time(to, times.read_clock())
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="--to") from None
+    pattern = None if match is None else os.fsencode(match)
+    runner = None if verify else start_run(options, entry)
+    display = runner.display if runner else make_display(options)
+
+    async def load(paths: list[Path]) -> dict[str, Any]:
+        if runner is None:
+            return await restoring.verify_only(paths, display, pattern)
         state = folder or journal.default_folder()
-        request = restoring.RestoreRequest(paths, replace, flush, users, stall_timeout, state)
-        runner = start_run(options, entry)
-        runner(lambda: restoring.restore(runner.pool, request, runner.display))
+        request = restoring.RestoreRequest(
+            paths, replace, flush, users, stall_timeout, state, pattern
+        )
+        return await restoring.restore(runner.pool, request, display)
+
+    async def work() -> dict[str, Any]:
+        if to is None:
+            return await load([Path(source) for source in sources])
+        from sentrio.cluster.operator.tool.archive.recovery import rebuild_backup
+
+        async with rebuild_backup(sources[0], time, modules, display) as backup:
+            return await load([backup])
+
+    if runner is None:
+        run_command(work, display)
+    else:
+        runner(work)

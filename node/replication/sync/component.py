@@ -636,7 +636,8 @@ class SyncReplication(Component):
         machine = self.active_machine
         if machine is not None:
             fields += describe(machine, state, self.now())
-        replicas = [each for each in self._feed.replicas.values() if not each.snapshot_only]
+        fed = self._feed.replicas.values()
+        replicas = [each for each in fed if not each.snapshot_only and not each.is_archiver]
         return [
             *fields,
             ("sync_eligible", int(self.is_eligible)),

@@ -10,6 +10,7 @@ from itertools import chain
 from typing import Final
 
 from sentrio.node.keyspace.data_type import TypeRegistry
+from sentrio.node.protocol.pattern import Matcher
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.protocol.slots import SLOTS, iterate_slots, key_slot
 from sentrio.node.rdb.payload import dump
@@ -27,20 +28,29 @@ KEY_OVERHEAD_BYTES: Final = 16  # the framing of a key and its value in a reques
 
 
 class KeyFilter:
-    """Decides which records of a file count: those in ``slots`` (as bits), unless superseded."""
+    """Decides which records of a file count: those in ``slots`` (as bits), unless superseded.
 
-    __slots__ = ("superseded", "_accepted")
+    With ``matcher``, only the keys that it accepts count.
+    """
 
-    def __init__(self, slots: int) -> None:
+    __slots__ = ("superseded", "_accepted", "_matcher")
+
+    def __init__(self, slots: int, matcher: Matcher | None = None) -> None:
+        self._matcher = matcher
         self.superseded: set[tuple[int, bytes]] = set()  # database and key
         self._accepted = [False] * SLOTS
         for slot in iterate_slots(slots):
             self._accepted[slot] = True
 
+    def is_wanted(self, record: Record) -> bool:
+        """Return whether a record's key matches the pattern, if there is one."""
+        matcher = self._matcher
+        return matcher is None or matcher(record.key)
+
     def find_slot(self, record: Record) -> int:
         """Return the slot of a record that counts, or -1."""
         slot = key_slot(record.key)
-        if not self._accepted[slot]:
+        if not self._accepted[slot] or not self.is_wanted(record):
             return -1
         return -1 if self.superseded and (record.db, record.key) in self.superseded else slot
 
@@ -50,7 +60,7 @@ class Inventory:
 
     by_slot            the number of keys in each slot
     by_database        the same by database
-    strays             the number of records that do not count
+    strays             the number of wanted records that do not count
     expired            the number of keys whose deadline is before ``now``, in Unix milliseconds
     examples           a key of each RDB type in which collections would be saved
     module_examples    a record of each module type, by the type's name
@@ -79,7 +89,8 @@ class Inventory:
         for record in records:
             slot = self._filter.find_slot(record)
             if slot < 0:
-                self.strays += 1
+                if self._filter.is_wanted(record):
+                    self.strays += 1
                 continue
             self.by_slot[slot] += 1
             self.by_database[record.db] = self.by_database.get(record.db, 0) + 1

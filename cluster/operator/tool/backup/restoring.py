@@ -29,7 +29,10 @@ MAX_COUNTS: Final = 4
 
 @dataclass(frozen=True, slots=True)
 class RestoreRequest:
-    """The options of `restore`. ``journal`` is the folder for its checkpoint."""
+    """The options of `restore`. ``journal`` is the folder for its checkpoint.
+
+    With a glob-style ``pattern``, nothing but the matching keys is restored.
+    """
 
     paths: Sequence[Path]
     replace: bool
@@ -37,11 +40,14 @@ class RestoreRequest:
     with_users: bool
     stall_timeout: float
     journal: Path
+    pattern: bytes | None = None
 
 
-async def verify_only(paths: Sequence[Path], display: Display) -> dict[str, Any]:
+async def verify_only(
+    paths: Sequence[Path], display: Display, pattern: bytes | None = None
+) -> dict[str, Any]:
     """Verify a backup, and return the JSON document. Raises Refused."""
-    return (await verify(paths, display)).as_json()
+    return (await verify(paths, display, pattern)).as_json()
 
 
 async def restore(pool: NodePool, request: RestoreRequest, display: Display) -> dict[str, Any]:
@@ -56,7 +62,7 @@ async def restore(pool: NodePool, request: RestoreRequest, display: Display) -> 
                 "another folder with --journal."
             )
     servers = await Servers.connect(pool)  # A wrong address or password should show at once.
-    contents = await verify(request.paths, display)
+    contents = await verify(request.paths, display, request.pattern)
 
     async def inspect() -> tuple[list[Master], list[str]]:
         masters = await servers.find_masters()

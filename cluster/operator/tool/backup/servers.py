@@ -120,7 +120,7 @@ class Servers:
         self.reachable = [entry.address]
         self.absent: list[str] = []
         self.ids: set[str] = set()
-        self._entry = entry
+        self.entry = entry
         self._current = entry  # outside a cluster
 
     @classmethod
@@ -173,8 +173,8 @@ class Servers:
         """Return the server at an address if it can act as the master."""
         with suppress(ErrorReply, Unreachable):
             server = Master(address, parse_info(await self.pool.call(address, "INFO")))
-            if self._entry.is_replica:
-                return server if address == self._entry.address else None
+            if self.entry.is_replica:
+                return server if address == self.entry.address else None
             if not server.is_replica and server.info.get("sync_state") not in UNAVAILABLE_STATES:
                 return server
         return None

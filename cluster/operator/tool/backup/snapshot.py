@@ -25,10 +25,15 @@ class Snapshot:
 
     def __init__(self, pool: NodePool, master: Master) -> None:
         self.master = master
-        self._connection = pool.open(master.address, pool.timeout)
+        self.connection = pool.open(master.address, pool.timeout)
         self._received = b""  # what has arrived after the reply to PSYNC
         self._payload = Payload()
         self._head = self._tail = b""  # of the file so far
+
+    @property
+    def rest(self) -> bytes:
+        """What has arrived of the replication stream, after the file or after +CONTINUE."""
+        return self._received or self._payload.rest
 
     async def prepare(self) -> None:
         """Connect, and ask for the data without the replication stream."""
@@ -41,19 +46,23 @@ class Snapshot:
         # For a replica of unknown version, Valkey cannot save hashes with fields that expire.
         if not master.is_sentrio and "valkey_version" in master.info:
             requests.append(["REPLCONF", "version", master.info["valkey_version"]])
-        await self._connection.pipeline(requests)  # Old servers refuse these, and work without.
+        await self.connection.pipeline(requests)  # Old servers refuse these, and work without.
 
     async def fork(self) -> int:
         """Have the master fork. Return the replication offset of the data that its child has."""
-        await self._connection.send("PSYNC", "?", "-1")
+        return int((await self.psync("?", -1))[2])
+
+    async def psync(self, history: str, offset: int) -> list[str]:
+        """Send PSYNC, and return the words of the reply +FULLRESYNC or +CONTINUE."""
+        await self.connection.send("PSYNC", history, offset)
         data = b""
         while b"\n" not in data:
             # Until it can fork, the master sends empty lines.
             data = (data + await self._receive()).lstrip(b"\n")
         line, _, self._received = data.partition(b"\n")
         text = line.decode(errors="replace").strip()
-        if text.startswith("+FULLRESYNC "):
-            return int(text.split()[2])
+        if text.startswith(("+FULLRESYNC ", "+CONTINUE")):
+            return text.split()
         # A fork can fail for a moment's lack of memory.
         is_final = text.startswith(("-NOPERM", "-NOAUTH", "-ERR")) and "BGSAVE failed" not in text
         kind = Failed if is_final else Unavailable
@@ -76,7 +85,7 @@ class Snapshot:
 
     def close(self) -> None:
         """Disconnect."""
-        self._connection.close()
+        self.connection.close()
 
     async def _receive(self) -> bytes:
-        return await self._connection.receive(extra_timeout=MAX_SILENCE_SECONDS)
+        return await self.connection.receive(extra_timeout=MAX_SILENCE_SECONDS)

@@ -33,6 +33,7 @@ from sentrio.cluster.operator.tool.mover import format_key
 from sentrio.node.composition import DATA_TYPES
 from sentrio.node.module_api.metadata import INITIAL, LOG_NAME, Revision, parse_revision
 from sentrio.node.persistence.loading import check_end
+from sentrio.node.protocol import pattern as patterns
 from sentrio.node.protocol.resp import ReplyError
 from sentrio.node.protocol.slots import ALL_SLOTS
 from sentrio.node.rdb.format import RdbError
@@ -48,13 +49,16 @@ READ_BYTES: Final = 128 << 10
 class RdbFile:
     """One RDB file. ``shard`` is its entry in the manifest, if there is one.
 
+    With a glob-style ``pattern``, only the matching keys count, and no libraries or metadata.
     ``sha256``, ``inventory``, ``libraries`` and ``metadata`` are complete after :meth:`verify`.
     """
 
-    def __init__(self, path: Path, shard: ShardEntry | None = None) -> None:
+    def __init__(self, path: Path, shard: ShardEntry | None, pattern: bytes | None) -> None:
         self.path = path
         self.shard = shard
-        self.filter = KeyFilter(shard.slots | shard.importing if shard else ALL_SLOTS)
+        self.pattern = pattern
+        self.matcher = None if pattern is None else patterns.compile(pattern)
+        self.filter = KeyFilter(shard.slots | shard.importing if shard else ALL_SLOTS, self.matcher)
         self.sha256 = ""
         self.inventory = Inventory(TYPES, self.filter, int(time.time() * 1000))
         self.libraries: dict[bytes, bytes] = {}  # their code by name
@@ -86,8 +90,9 @@ class RdbFile:
                 yield reader.feed(data)
             check_end(reader)
             rest = reader.rest + file.read(MARK_LENGTH + 1)
-            self.libraries = {parse_library_shebang(code)[0]: code for code in reader.functions}
-            self.metadata = parse_revision(reader.aux.get(LOG_NAME, b""))
+            if self.pattern is None:
+                self.libraries = {parse_library_shebang(code)[0]: code for code in reader.functions}
+                self.metadata = parse_revision(reader.aux.get(LOG_NAME, b""))
         # `redis-cli --rdb -` leaves the mark that ends the transfer. More may be lost writes.
         if len(rest) not in (0, MARK_LENGTH):
             raise Refused(
@@ -134,6 +139,7 @@ class Contents:
     def digest(self) -> str:
         """Identifies the data, wherever the files are."""
         parts = [file.sha256 for file in self.files] + ["manifest" if self.manifest else "plain"]
+        parts += [file.pattern.hex() for file in self.files if file.pattern is not None]
         return hashlib.sha256(" ".join(parts).encode()).hexdigest()
 
     def as_json(self) -> dict[str, Any]:
@@ -149,12 +155,13 @@ class Contents:
         }
 
 
-async def verify(paths: Sequence[Path], display: Display) -> Contents:
+async def verify(paths: Sequence[Path], display: Display, pattern: bytes | None = None) -> Contents:
     """Verify the folder of a backup, or RDB files and folders of them, and show what they contain.
 
-    Raises Refused, with the name of the file that is missing, damaged or unreadable.
+    With a glob-style ``pattern``, the contents are only the matching keys. Raises Refused, with the
+    name of the file that is missing, damaged or unreadable.
     """
-    contents = _find_files(paths)
+    contents = _find_files(paths, pattern)
     expected = sum(file.shard.keys for file in contents.files if file.shard)
     with display.progress("Verifying", 0, expected) as meter:
         for file in contents.files:
@@ -164,16 +171,16 @@ async def verify(paths: Sequence[Path], display: Display) -> Contents:
     return contents
 
 
-def _find_files(paths: Sequence[Path]) -> Contents:
+def _find_files(paths: Sequence[Path], pattern: bytes | None) -> Contents:
     files = []
     for path in paths:
         with _reading(path):
             if not path.is_dir():
-                files.append(RdbFile(path))
+                files.append(RdbFile(path, None, pattern))
             elif not (path / MANIFEST_NAME).exists():
-                files += map(RdbFile, _list_plain_files(path))
+                files += [RdbFile(each, None, pattern) for each in _list_plain_files(path)]
             elif len(paths) == 1:
-                return _open_backup(path)
+                return _open_backup(path, pattern)
             else:
                 raise Refused(f"{path} is a whole backup. Restore it on its own.")
     return Contents(None, files)
@@ -185,6 +192,8 @@ def _list_plain_files(folder: Path) -> list[Path]:
             f"{folder / MANIFEST_NAME} is missing, so the backup may be incomplete. To restore its "
             "RDB files anyway, name them instead of the folder."
         )
+    if (folder / "snapshots").is_dir() and (folder / "log").is_dir():
+        raise Refused(f"{folder} is an archive. Choose a time with --to.")
     if any(folder.glob("*.incr.aof")):
         raise Refused(
             f"{folder} has append-only files, whose writes are in no RDB file. Start a server on a "
@@ -196,16 +205,16 @@ def _list_plain_files(folder: Path) -> list[Path]:
     return found
 
 
-def _open_backup(folder: Path) -> Contents:
+def _open_backup(folder: Path, pattern: bytes | None) -> Contents:
     with _reading(folder / MANIFEST_NAME):
         manifest = read_manifest(folder / MANIFEST_NAME)
     contents = Contents(
-        manifest, [RdbFile(folder / shard.file.name, shard) for shard in manifest.shards]
+        manifest, [RdbFile(folder / shard.file.name, shard, pattern) for shard in manifest.shards]
     )
     if manifest.users:
         path = folder / manifest.users.name
         _check_file(path, manifest.users)
-        contents.users = parse_users(path.read_bytes().splitlines())
+        contents.users = parse_users(path.read_bytes().splitlines()) if pattern is None else {}
     return contents
 
 
@@ -264,7 +273,7 @@ def _resolve_duplicates(files: Sequence[RdbFile]) -> None:
 
 def _read_slots(file: RdbFile, slots: int) -> Iterator[tuple[int, Record]]:
     """Yield the records in these slots, each with its slot."""
-    wanted = KeyFilter(slots)
+    wanted = KeyFilter(slots, file.matcher)
     for records in file.read() if slots else ():
         for record in records:
             if (slot := wanted.find_slot(record)) >= 0:

@@ -69,7 +69,7 @@ class WritePause:
             # A cancellation may come too late to interrupt anything, so the clock decides.
             if trio.current_time() >= limit.deadline:
                 raise Unavailable(
-                    f"The masters did not all pause and fork within {self._max_seconds:g} s. "
+                    f"The masters did not all pause and answer within {self._max_seconds:g} s. "
                     "If this persists, raise --max-pause."
                 )
             await gather(lambda pause: pause.end(), self._pauses)

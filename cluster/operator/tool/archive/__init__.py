@@ -1,0 +1,21 @@
+"""`backup --follow` and `restore --to`: point-in-time recovery for Sentrio.
+
+A *track* is the snapshot of one shard and the replication stream that follows it. A *mark* is one
+instant of the whole deployment: for each shard, a track, an offset in it, and the shard's slots.
+
+:mod:`.archiver` writes an archive. It copies the tracks from the masters (:mod:`.following`), sets
+a mark every second (:mod:`.marking`), and collects both in local files (:mod:`.spool`). These are
+uploaded in order, as :mod:`.segments`, to a folder or an object store (:mod:`.store`).
+
+:mod:`.recovery` reads one. It chooses a mark, executes each track up to its offset
+(:mod:`.replay`), and so builds an ordinary backup, which `restore` loads like any other.
+
+`docs/internals/archive.md` explains why a mark is consistent.
+"""
+
+from typing import Final
+
+DEFAULT_RETENTION: Final = "7d"
+DEFAULT_MARK_PAUSE_SECONDS: Final = 0.25
+DEFAULT_FOLLOW_TIMEOUT_SECONDS: Final = 2.0
+"""The archive has a gap for as long as the archiver waits for a master that hangs."""

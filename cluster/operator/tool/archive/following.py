@@ -1,0 +1,142 @@
+"""Copies a track from a master by PSYNC, without counting as one of its replicas."""
+
+from __future__ import annotations
+
+import hashlib
+import tempfile
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import closing
+from typing import IO, Final
+
+import trio
+
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.tool.archive.segments import Track
+from sentrio.cluster.operator.tool.archive.spool import Spool
+from sentrio.cluster.operator.tool.backup.attempts import Unavailable
+from sentrio.cluster.operator.tool.backup.servers import Master
+from sentrio.cluster.operator.tool.backup.snapshot import MAX_SILENCE_SECONDS, Snapshot
+from sentrio.node.client.info import parse_info
+
+PULL_INTERVAL_SECONDS: Final = 0.1
+GREETING: Final = ("REPLCONF", "archiver", 1, "capa", "eof", "capa", "psync2")
+
+
+def find_resumption(track: Track, info: Mapping[str, str]) -> int | None:
+    """Return the offset from which the master with this INFO continues a track, or None.
+
+    After a failover, that is before any writes that the new master does not have.
+    """
+    if track.history == info["master_replid"]:
+        return track.end
+    if track.history == info["master_replid2"]:
+        offset = min(track.end, int(info["second_repl_offset"]) - 1)
+        return offset if offset >= track.marked else None
+    return None
+
+
+class Follower:
+    """One connection to a master. ``track`` is set as soon as it has been chosen.
+
+    ``upload`` stores a file under a name, however long that takes.
+    """
+
+    def __init__(
+        self,
+        pool: NodePool,
+        master: Master,
+        spool: Spool,
+        upload: Callable[[str, IO[bytes]], Awaitable[None]],
+    ) -> None:
+        self.master = master
+        self.track: Track | None = None
+        self.scope = trio.CancelScope()
+        self._snapshot = Snapshot(pool, master)
+        self._connection = self._snapshot.connection
+        self._spool = spool
+        self._upload = upload
+        self._is_streaming = False
+        self._is_wanted = trio.Event()  # more of the stream is needed at once
+        self._has_changed = trio.Event()  # more has arrived, or the connection has ended
+
+    @property
+    def usable_track(self) -> Track | None:
+        """The track, if marks may refer to it: its snapshot is stored, and its stream arrives."""
+        return self.track if self._is_streaming and self.track and self.track.sha256 else None
+
+    async def run(self, list_unfollowed: Callable[[], Sequence[Track]]) -> None:
+        """Continue one of the unfollowed tracks, or begin a new one, until ``scope`` is cancelled.
+
+        Raises the errors of :class:`Snapshot` and :class:`Spool`, and ErrorReply.
+        """
+        try:
+            with self.scope, closing(self._snapshot):
+                await self._follow(list_unfollowed)
+        finally:
+            self._is_streaming = False
+            self._has_changed.set()
+
+    async def wait_for(self, offset: int) -> None:
+        """Return when the track has reached an offset. Raises Unavailable."""
+        while track := self.usable_track:
+            if track.end >= offset:
+                return
+            self._is_wanted.set()
+            self._has_changed = trio.Event()
+            await self._has_changed.wait()
+        raise Unavailable(f"The stream of {self.master.name} has ended")
+
+    async def _follow(self, list_unfollowed: Callable[[], Sequence[Track]]) -> None:
+        connection = self._connection
+        databases = await connection.call("CONFIG", "GET", "databases", "cluster-databases")
+        info = parse_info(await connection.call("INFO", "replication"))
+        if info["role"] != "master":
+            raise Unavailable(f"{self.master.name} is no longer a master")
+        await connection.call(*GREETING)
+        history, offset = "?", -2
+        for track in list_unfollowed():
+            # A replica that has left its shard also descends from the shard's history.
+            is_heir = self.master.slots or track.history == info["master_replid"]
+            if is_heir and (resumption := find_resumption(track, info)) is not None:
+                self.track, history, offset = track, track.history, resumption
+        reply = await self._snapshot.psync(history, offset + 1)
+        if self.track and reply[0] == "+CONTINUE":
+            self.track.history, self.track.end = reply[1], offset
+            await self._stream(self.track)
+        else:
+            count = max(map(int, databases[1::2]))
+            self.track = self._spool.begin_track(reply[1], int(reply[2]), count)
+            await self._copy_all(self.track)
+
+    async def _copy_all(self, track: Track) -> None:
+        # The master can fork for nothing else until its child has sent everything, so the snapshot
+        # must not wait for the store.
+        with tempfile.TemporaryFile() as file:
+            digest = hashlib.sha256()
+            while data := await self._snapshot.read():
+                digest.update(data)
+                track.size += await trio.to_thread.run_sync(file.write, data)
+            file.flush()
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._stream, track)
+                await self._upload(track.name, file)
+                track.sha256 = digest.hexdigest()
+                file.close()
+
+    async def _stream(self, track: Track) -> None:
+        self._is_streaming = True
+        data = self._snapshot.rest
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._pull, track)
+            while True:
+                if data:
+                    self._spool.append(track, data)
+                    self._has_changed.set()
+                data = await self._connection.receive(MAX_SILENCE_SECONDS)
+
+    async def _pull(self, track: Track) -> None:
+        while True:
+            self._is_wanted = trio.Event()
+            await self._connection.send("REPLCONF", "ACK", track.end)
+            with trio.move_on_after(PULL_INTERVAL_SECONDS):
+                await self._is_wanted.wait()

@@ -1,0 +1,109 @@
+"""Finds the replication offsets and the slots that all masters have at one instant.
+
+The masters are read while writes are paused as for a backup (:mod:`..backup.write_pause`). No
+transaction is then half committed, no slot is changing its owner, and the end of the pause confirms
+that no failover can roll the offsets back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import trio
+
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.tool.archive.times import read_clock
+from sentrio.cluster.operator.tool.backup.attempts import Unavailable, gather
+from sentrio.cluster.operator.tool.backup.instant import COOLDOWN_FACTOR
+from sentrio.cluster.operator.tool.backup.servers import Master
+from sentrio.cluster.operator.tool.backup.write_pause import WritePause
+from sentrio.node.client.codec import Reply, Request, raise_if_error
+from sentrio.node.client.info import parse_info
+from sentrio.node.client.topology import parse_view
+from sentrio.node.protocol.slots import ALL_SLOTS
+
+
+class ShardPosition(NamedTuple):
+    """A master's place in its history, and its slots and those moving to it key by key, as bits."""
+
+    history: str
+    offset: int
+    slots: int
+    importing: int
+
+
+class Marker:
+    """Reads instants. No pause is longer than ``max_pause`` seconds."""
+
+    def __init__(self, pool: NodePool, max_pause: float) -> None:
+        self.next_pause_at = trio.current_time()
+        self._pool = pool
+        self._max_pause = max_pause
+        self._previous: list[ShardPosition] = []
+
+    async def read(self, masters: Sequence[Master]) -> tuple[int, list[ShardPosition]]:
+        """Return a time in Unix milliseconds, and the position of each master at that time.
+
+        Raises errors of :func:`..backup.attempts.is_transient`, possibly in an exception group.
+        """
+        # This also keeps a master that does not answer from prolonging the pause of the others.
+        time = read_clock()
+        positions = _parse(masters, await gather(self._ask, masters))
+        if positions == self._previous:
+            return time, positions
+        if masters[0].member is None:
+            time = read_clock()
+            await self._confirm(masters[0], positions[0])
+        else:
+            time, positions = await self._read_paused(masters)
+        self._previous = positions
+        return time, positions
+
+    async def _read_paused(self, masters: Sequence[Master]) -> tuple[int, list[ShardPosition]]:
+        async def ask_all() -> tuple[list[list[Reply]], int]:
+            return await gather(self._ask, masters), read_clock()
+
+        pause = WritePause(self._pool, masters, self._max_pause)
+        try:
+            replies, time = await pause.run(ask_all)
+        finally:
+            self.next_pause_at = trio.current_time() + COOLDOWN_FACTOR * pause.seconds
+        return time, _parse(masters, replies)
+
+    async def _confirm(self, master: Master, position: ShardPosition) -> None:
+        """Wait until a single server has committed a position, as the reply to any read does."""
+        replies = await self._pool.pipeline(master.address, [["DBSIZE"], ["INFO", "replication"]])
+        _, info = map(raise_if_error, replies)
+        if parse_info(info)["master_replid"] != position.history:
+            raise Unavailable(f"{master.name} has been replaced")
+
+    async def _ask(self, master: Master) -> list[Reply]:
+        requests: list[Request] = [["INFO", "replication"]]
+        if master.member is not None:
+            requests.append(["CLUSTER", "NODES"])
+        return await self._pool.send_repeatable(master.address, requests)
+
+
+def _parse(masters: Sequence[Master], replies: Sequence[list[Reply]]) -> list[ShardPosition]:
+    """Return the positions. Raises Unavailable unless each assigned slot has exactly one."""
+    positions = []
+    assigned = claimed = 0
+    for master, (replication, *nodes) in zip(masters, replies, strict=True):
+        info = parse_info(raise_if_error(replication))
+        if info["role"] != "master":
+            raise Unavailable(f"{master.name} is no longer a master")
+        slots, importing = ALL_SLOTS, 0
+        if nodes:
+            view = parse_view(raise_if_error(nodes[0]))
+            slots, importing = view.own.slots, sum(1 << slot for slot in view.own.importing)
+            for line in view.lines.values():
+                assigned |= line.slots
+        if slots & claimed:
+            raise Unavailable("Slots are changing their owner")
+        claimed |= slots
+        offset = int(info["master_repl_offset"])
+        positions.append(ShardPosition(info["master_replid"], offset, slots, importing))
+    if assigned & ~claimed:
+        raise Unavailable("Slots are changing their owner")
+    return positions

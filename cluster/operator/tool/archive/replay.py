@@ -1,0 +1,114 @@
+"""Executes a track in a server that is never started, and saves the result as an RDB file.
+
+The stream is executed as an append-only file would be: no key expires meanwhile, since the stream
+has the master's deletions. Any command that fails ends the restore.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from pathlib import Path
+from typing import IO, Final
+
+import trio
+
+from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.node.composition import NodeComponents, compose
+from sentrio.node.config import ConfigFileError, make_config
+from sentrio.node.engine.component import Component
+from sentrio.node.persistence.aof_replay import AofReplay, ReplayError
+from sentrio.node.persistence.dataset import (
+    DatasetError,
+    find_version,
+    make_aux_fields,
+    write_dataset,
+)
+from sentrio.node.persistence.loading import Loading, check_end
+from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES
+from sentrio.node.rdb.format import RdbError
+from sentrio.node.rdb.writer import RdbWriter
+from sentrio.node.replication.stream import StreamError, StreamParser
+from sentrio.node.server.server import Server
+from sentrio.node.system.clock import SystemClock
+from sentrio.node.system.log import Log
+from sentrio.node.system.network import SystemNetwork
+
+READ_BYTES: Final = 128 << 10
+# The requests that change no data. The keys that a slot move brings are ordinary writes.
+SKIPPED: Final = frozenset((b"CLUSTER", b"PING", b"REPLCONF", b"PUBLISH", b"SPUBLISH"))
+
+
+async def replay_track(
+    snapshot: Path, stream: Path, result: IO[bytes], databases: int, modules: Sequence[str]
+) -> int:
+    """Write the data of a snapshot and a stream to ``result``, and return the number of keys.
+
+    ``modules`` are loaded as by `loadmodule`. Raises Refused and OSError.
+    """
+    server, loading = _compose(databases, modules)
+    keyspace = server.engine.keyspace
+    try:
+        loading.enter()
+        await _load_snapshot(loading, snapshot)
+        await _execute_stream(server, stream)
+        writer = RdbWriter(keyspace.types.codecs, result.write, False, False)
+        writer.begin(make_aux_fields(keyspace, server.clock.wall(), False), find_version(keyspace))
+        for library in keyspace.libraries:
+            writer.function(library)
+        write_dataset(writer, keyspace, "noeviction", lambda keys: None)
+        writer.end()
+        return sum(db.count for db in keyspace.databases)
+    except (RdbError, DatasetError, ReplayError, StreamError) as error:
+        raise Refused(
+            f"The archive cannot be replayed: {error}. If the servers had modules, name each of "
+            "them with --loadmodule."
+        ) from None
+    finally:
+        keyspace.flush(keyspace.databases)
+        server.hub.close()
+
+
+def _compose(databases: int, modules: Sequence[str]) -> tuple[Server, Loading]:
+    words = ["--databases", str(databases), "--propagation-error-behavior", "panic"]
+    words += ["--proto-max-bulk-len", str(MAX_LOGGED_BULK_BYTES)]
+    words += [word for module in modules for word in ("--loadmodule", *module.split())]
+    nodes: list[NodeComponents] = []
+
+    def extend(server: Server, node: NodeComponents) -> list[Component]:
+        node.modules.metadata.on_change.clear()  # Search indexes need only their definitions here.
+        nodes.append(node)
+        return []
+
+    clock = SystemClock()
+    config = make_config()
+    try:
+        config.read_options([os.fsencode(word) for word in words])
+        server = compose(config, Log(clock, path=os.devnull), clock, SystemNetwork(), extend)
+    except ConfigFileError as error:
+        raise Refused(str(error)) from None
+    return server, nodes[0].loading
+
+
+async def _load_snapshot(loading: Loading, path: Path) -> None:
+    reader, inserter = loading.open_reader(keep_expired=True)
+    with path.open("rb") as file:
+        while data := file.read(READ_BYTES):
+            inserter.insert(loading.feed(reader, inserter, data))
+            await trio.lowlevel.checkpoint()
+    check_end(reader)
+    loading.finish_file(reader, inserter)
+
+
+async def _execute_stream(server: Server, path: Path) -> None:
+    parser = StreamParser()
+    replay = AofReplay(server.engine)
+    with path.open("rb") as file:
+        while data := file.read(READ_BYTES):
+            requests = [argv for argv in parser.feed(data) if argv[0].upper() not in SKIPPED]
+            server.engine.begin_batch()
+            replay.run(requests, [0] * len(requests))
+            await trio.lowlevel.checkpoint()
+    replay.close()
+    if parser.buffered or replay.in_transaction:
+        raise StreamError("its stream ends within a command")

@@ -1,0 +1,147 @@
+"""Collects streams and marks in temporary files until the store has them.
+
+The masters therefore never wait for the store, and an outage costs the archiver no memory. The
+files have no names, so they vanish with the process.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import tempfile
+from collections import deque
+from typing import IO, Final, NamedTuple
+
+from sentrio.cluster.operator.deployment.errors import Failed
+from sentrio.cluster.operator.tool.archive.segments import (
+    FORMAT,
+    MAX_MARK_DISTANCE_MS,
+    SNAPSHOT_FOLDER,
+    Chunk,
+    Index,
+    Mark,
+    SegmentName,
+    Track,
+    encode_trailer,
+)
+from sentrio.cluster.operator.tool.archive.times import read_clock
+
+SEGMENT_BYTES: Final = 8 << 20
+MAX_SEGMENT_MARKS: Final = 300
+MAX_WAITING_SEGMENTS: Final = 128
+"""About a gigabyte of writes, or ten hours of a quiet cluster."""
+
+
+class SpoolFull(Failed):
+    """More is waiting for the store than the spool may hold."""
+
+
+class Sealed(NamedTuple):
+    """A complete segment, and the temporary file with its content."""
+
+    name: SegmentName
+    file: IO[bytes]
+
+
+class Spool:
+    """The open segment, and the sealed ones that are ``waiting``, oldest first.
+
+    ``tracks`` are those that are being followed, or may be continued. The methods raise OSError and
+    SpoolFull, after which the spool must be closed.
+    """
+
+    def __init__(
+        self, sequence: int, ancestors: list[tuple[str, int]], tracks: list[Track]
+    ) -> None:
+        self.tracks = tracks
+        self.waiting: deque[Sealed] = deque()
+        self._run = os.urandom(4).hex()
+        self._sequence = sequence
+        self._ancestors = ancestors
+        self._open()
+
+    def _open(self) -> None:
+        self._file = tempfile.TemporaryFile()  # noqa: SIM115
+        self._digest = hashlib.sha256()
+        self._size = 0
+        self._is_damaged = False  # a write has failed, so the chunks do not describe the file
+        self._chunks: list[Chunk] = []
+        self._marks: list[Mark] = []
+
+    @property
+    def has_marks(self) -> bool:
+        """Whether the open segment would extend the archive's range."""
+        return bool(self._marks)
+
+    def begin_track(self, history: str, offset: int, databases: int) -> Track:
+        """Add and return a track whose snapshot is at this position."""
+        name = f"{SNAPSHOT_FOLDER}/{self._sequence:012d}-{os.urandom(6).hex()}.rdb"
+        track = Track(
+            name, self._sequence, history, offset, offset, offset, read_clock(), databases
+        )
+        self.tracks.append(track)
+        return track
+
+    def end_track(self, track: Track) -> None:
+        """Remove a track."""
+        if any(shard.track == track.name for mark in self._marks for shard in mark.shards):
+            self.seal()
+        self.tracks.remove(track)
+
+    def append(self, track: Track, data: bytes) -> None:
+        """Add to the end of a track's stream."""
+        last = self._chunks[-1] if self._chunks else None
+        if last and last.track == track.name and last.offset + last.size == track.end:
+            last.size += len(data)
+        else:
+            self._chunks.append(Chunk(track.name, track.end, len(data)))
+        track.end += len(data)
+        self._write(data)
+        if self._size >= SEGMENT_BYTES:
+            self.seal()
+
+    def add_mark(self, mark: Mark) -> None:
+        """Add a mark, up to whose offsets the tracks have been appended."""
+        if self._marks:
+            is_gapless = 0 <= mark.time - self._marks[-1].time <= MAX_MARK_DISTANCE_MS
+            if not is_gapless or len(self._marks) >= MAX_SEGMENT_MARKS:
+                self.seal()
+        self._marks.append(mark)
+        offsets = {shard.track: shard.offset for shard in mark.shards}
+        for track in self.tracks:
+            track.marked = offsets.get(track.name, track.marked)
+
+    def seal(self) -> None:
+        """Complete the open segment, and open the next."""
+        if self._is_damaged:
+            raise OSError("an earlier write has failed")
+        if len(self.waiting) >= MAX_WAITING_SEGMENTS:
+            raise SpoolFull(f"{len(self.waiting)} segments are waiting for the store")
+        base = min((track.sequence for track in self.tracks), default=self._sequence)
+        self._ancestors = [(run, last) for run, last in self._ancestors if last >= base]
+        marks = self._marks
+        self._write(
+            encode_trailer(Index(FORMAT, self._ancestors, self.tracks, self._chunks, marks))
+        )
+        self._write(self._digest.digest())
+        first, last = (marks[0].time, marks[-1].time) if marks else (0, 0)
+        name = SegmentName(self._sequence, self._run, base, first, last)
+        self.waiting.append(Sealed(name, self._file))
+        self._sequence += 1
+        self._open()
+
+    def close(self) -> None:
+        """Discard all that the store does not have yet."""
+        while self.waiting:
+            self.waiting.pop().file.close()
+        self._file.close()
+
+    def _write(self, data: bytes) -> None:
+        try:
+            self._file.write(data)
+            self._file.flush()
+        except OSError:
+            self._is_damaged = True
+            raise
+        self._digest.update(data)
+        self._size += len(data)

@@ -1,0 +1,81 @@
+"""Runs `sentrio cluster backup --follow` for tests, and waits for what it stores."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import trio
+
+from sentrio.cluster.operator.tool.archive.segments import LOG_FOLDER, SNAPSHOT_FOLDER, Listing
+from sentrio.cluster.operator.tool.archive.store import open_store
+from sentrio.cluster.operator.tool.archive.times import format_time, read_clock
+from sentrio.testing import ServerProcess, scale_timeout, wait_until
+from sentrio.testing.programs import SENTRIO
+from tests.backups import PAUSE, list_login_options
+from tests.clusters import Outcome, run_tool
+
+
+class Archive:
+    """An archive at a path or a URL. Its archivers write their messages to ``log``."""
+
+    def __init__(self, location: str | Path, log: Path) -> None:
+        self.location = str(location)
+        self.log = log
+
+    @contextmanager
+    def following(
+        self, server: ServerProcess, *options: str, **variables: str
+    ) -> Iterator[subprocess.Popen[bytes]]:
+        """Run an archiver with further environment variables, and kill it at the end."""
+        words = [server.endpoint, "--follow", self.location, *list_login_options(server), *PAUSE]
+        with (
+            self.log.open("ab") as log,
+            subprocess.Popen(
+                [*SENTRIO, "cluster", "backup", *words, *options],
+                env={**os.environ, **variables},
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+            ) as process,
+        ):
+            try:
+                yield process
+            finally:
+                process.kill()
+                print(self.log.read_text())
+        assert "Traceback" not in self.log.read_text()
+
+    def list_names(self, folder: str) -> list[str]:
+        """Return the names of the objects in a folder of the archive, in order."""
+        return sorted(trio.run(open_store(self.location).list_names, folder))
+
+    @property
+    def snapshots(self) -> list[str]:
+        """The names of its snapshots."""
+        return [name for name in self.list_names(SNAPSHOT_FOLDER) if name.endswith(".rdb")]
+
+    @property
+    def ranges(self) -> list[tuple[int, int]]:
+        """The periods that it covers, in Unix milliseconds."""
+        return Listing(self.list_names(LOG_FOLDER)).list_ranges()
+
+    def wait_for_mark(self) -> str:
+        """Return the time of a stored mark that is later than the call."""
+        now = read_clock()
+        wait_until(lambda: any(last > now for _, last in self.ranges), "a mark", timeout=90)
+        return format_time(self.ranges[-1][1])
+
+    def restore(self, server: ServerProcess, time: str, *options: str) -> Outcome:
+        """Run `restore --to`. Its messages are in the outcome's ``stderr``."""
+        words = [server.endpoint, self.location, "--to", time, *list_login_options(server)]
+        return run_tool("restore", *words, *options, "--yes", "--json")
+
+
+def stop(process: subprocess.Popen[bytes]) -> None:
+    """End an archiver as a service manager does."""
+    process.terminate()
+    assert process.wait(scale_timeout(30)) == 0

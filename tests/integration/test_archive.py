@@ -1,0 +1,350 @@
+"""`backup --follow` and `restore --to` on real processes."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from sentrio.cluster.machine.transactions import messages
+from sentrio.cluster.operator.tool.archive.segments import MAX_MARK_DISTANCE_MS, decode_index
+from sentrio.cluster.operator.tool.archive.times import format_time, read_clock
+from sentrio.node.protocol.slots import key_slot
+from sentrio.testing import Cluster, Sentinels, ServerProcess, wait_until
+from tests.archives import Archive, stop
+from tests.backups import expect
+from tests.clusters import run_tool
+from tests.integration.test_backup import (
+    ACCOUNTS,
+    BALANCE,
+    FIRST,
+    SECOND,
+    STEPS,
+    Mover,
+    Stepper,
+    Teller,
+    check_order,
+    wait_for_progress,
+)
+from tests.servers import node_command
+from tests.suites import long
+from tests.wire import OK, Client
+
+TALLY: Final = str(Path(__file__).parents[2] / "examples" / "modules" / "tally.py")
+LIBRARY: Final = "#!lua name=shop\nredis.register_function('answer', function() return 42 end)"
+
+
+@pytest.fixture
+def archive(tmp_path: Path) -> Archive:
+    return Archive(tmp_path / "archive", tmp_path / "archiver.log")
+
+
+@pytest.fixture
+def server() -> Iterator[ServerProcess]:
+    """A server of the test's own, since an archiver leaves it with a backlog."""
+    with ServerProcess(node_command()) as started:
+        yield started
+
+
+class Bank:
+    """Transfers and ordered writes, and the marks that were set meanwhile."""
+
+    def __init__(self, archive: Archive, workers: list[Teller], stepper: Stepper) -> None:
+        self._archive = archive
+        self._workers = workers
+        self._stepper = stepper
+        self._steps: dict[str, tuple[int, int]] = {}  # at least and at most, by a mark's time
+
+    def note_mark(self) -> None:
+        wait_for_progress(*self._workers, self._stepper)
+        acknowledged = self._stepper.done
+        time = self._archive.wait_for_mark()
+        self._steps[time] = acknowledged, self._stepper.done + 1
+
+    def audit(self, target: ServerProcess) -> None:
+        """Restore each noted mark, and assert that it is one instant, and the right one."""
+        keys = [*ACCOUNTS, *STEPS]
+        for time, (least, most) in self._steps.items():
+            outcome = expect(self._archive.restore(target, time, "--flush"))
+            assert (outcome.document["created"], outcome.document["keys"]) == (time, len(keys))
+            saved = dict(zip(keys, target.call("MGET", *keys), strict=True))
+            assert sum(int(saved[key]) for key in ACCOUNTS) == BALANCE * len(ACCOUNTS)
+            check_order(saved, least)
+            assert int(saved[FIRST]) <= most
+
+
+@contextmanager
+def running_bank(cluster: Cluster, archive: Archive) -> Iterator[Bank]:
+    cluster.router.call("MSET", *(word for key in ACCOUNTS for word in (key, BALANCE)))
+    with ExitStack() as stack:
+        tellers = [stack.enter_context(Teller(cluster, seed)) for seed in range(3)]
+        yield Bank(archive, tellers, stack.enter_context(Stepper([cluster.router] * 3)))
+
+
+@pytest.mark.parametrize("rounds", [1, long(6)])
+def test_every_mark_is_one_instant(
+    sentrio_cluster: Cluster, archive: Archive, node: ServerProcess, rounds: int
+) -> None:
+    """Transactions run, slots move, masters die, and the archiver is killed."""
+    cluster = sentrio_cluster
+    with running_bank(cluster, archive) as bank:
+        for _ in range(rounds):
+            with archive.following(cluster.nodes[0]):
+                bank.note_mark()
+                with Mover(cluster) as mover:
+                    while not mover.done and not mover.has_failed:
+                        bank.note_mark()
+                with cluster.master_of(SECOND).killed():
+                    bank.note_mark()
+                cluster.wait_until_whole()
+            with archive.following(cluster.nodes[0]):
+                bank.note_mark()
+    bank.audit(node)
+
+
+def test_a_flush_is_undone_with_all_kinds_of_data(archive: Archive) -> None:
+    """Two shards are restored onto three. Half of the data are in snapshots, half in the log."""
+    directives = {"cluster-databases": "16", "loadmodule": TALLY}
+
+    def write(client: Client, name: str) -> None:
+        assert client("SELECT", 15) == OK
+        assert client("SET", f"{name}:session", "x", "PXAT", 4_000_000_000_000) == OK
+        assert client("SELECT", 0) == OK
+        assert client("TALLY.ADD", f"{name}:tally", "apples", 3) == 3
+        assert client("JSON.SET", f"{name}:json", "$", '{"a":[1]}') == OK
+        assert client("JSON.ARRAPPEND", f"{name}:json", "$.a", 2) == [2]
+        assert client("HSET", f"{name}:hash", "f", "v") == 1
+        assert client("HPEXPIREAT", f"{name}:hash", 4_000_000_000_000, "FIELDS", 1, "f") == [1]
+
+    def make_cluster(shards: int) -> Cluster:
+        return Cluster(shards=shards, replicas=0, sentinels=0, directives=directives)
+
+    with make_cluster(2) as source, Client(source.router) as client:
+        write(client, "old")
+        with archive.following(source[0]) as archiver:
+            archive.wait_for_mark()
+            write(client, "new")
+            assert client("FUNCTION", "LOAD", LIBRARY) == b"shop"
+            time = archive.wait_for_mark()
+            assert client("FLUSHALL") == OK
+            archive.wait_for_mark()
+            stop(archiver)
+    with make_cluster(3) as target, Client(target.router) as client:
+        expect(archive.restore(target[0], time), 4, "--loadmodule")
+        flushed = expect(archive.restore(target[0], "latest", "--loadmodule", TALLY))
+        assert flushed.document["keys"] == 0
+        expect(archive.restore(target[0], time, "--loadmodule", TALLY, "--flush"))
+        assert client("FCALL", "answer", 0) == 42
+        for name in ("old", "new"):
+            assert client("SELECT", 15) == OK
+            assert client("PEXPIRETIME", f"{name}:session") == 4_000_000_000_000
+            assert client("SELECT", 0) == OK
+            assert client("TALLY.ADD", f"{name}:tally", "apples", 1) == 4
+            assert client("JSON.GET", f"{name}:json") == b'{"a":[1,2]}'
+            assert client("HPEXPIRETIME", f"{name}:hash", "FIELDS", 1, "f") == [4_000_000_000_000]
+
+
+def test_a_mark_waits_for_a_prepared_transaction(
+    sentrio_cluster: Cluster, archive: Archive, node: ServerProcess
+) -> None:
+    """Its coordinator hangs after the decision, so the prepared shard has to ask for it."""
+
+    def send(client: Client, key: bytes, ending: bytes, slots: list[int]) -> None:
+        locks = {key_slot(key): True}
+        request = messages.make_request(b"t1", messages.TRY, locks, ending, slots, is_logged=True)
+        messages.add_step(request, messages.CONTEXT, [b"0", b"2"])
+        messages.add_step(request, messages.DEFER, [b"SET", key, b"paid"])
+        assert "DONE" in repr(client(*request))
+
+    deciding, prepared, _ = sentrio_cluster.masters
+    with archive.following(deciding) as archiver:
+        archive.wait_for_mark()
+        stop(archiver)
+    with Client(deciding) as decider, Client(prepared) as participant:
+        send(participant, SECOND, messages.PREPARE, [key_slot(FIRST)])
+        # The prepared shard asks a second after its coordinator's last request.
+        heartbeat = messages.make_request(b"t1", messages.MORE, {}, messages.KEEP, [], False)
+        send(decider, FIRST, messages.COMMIT, [key_slot(FIRST), key_slot(SECOND)])
+
+        def is_awaited() -> bool:
+            status = participant(*heartbeat)
+            return "DONE" not in repr(status) or prepared.info()["cluster_transactions_open"] != "0"
+
+        began = read_clock()
+        with archive.following(deciding):
+            wait_until(is_awaited, "the archiver's lock", timeout=90)
+            archive.wait_for_mark()
+    first = min(time for time in list_marks(archive) if time > began)
+    expect(archive.restore(node, format_time(first)))
+    assert node.call("MGET", FIRST, SECOND) == ["paid", "paid"]
+
+
+def list_marks(archive: Archive) -> list[int]:
+    segments = [path for path in Path(archive.location, "log").iterdir() if not path.suffix]
+    return [mark.time for path in segments for mark in decode_index(path.read_bytes()).marks]
+
+
+def test_a_write_that_a_failover_rolls_back_is_never_restored(
+    sentrio_sentinels: Sentinels, archive: Archive, node: ServerProcess
+) -> None:
+    """The archiver has received the write. It continues with the successor, without a snapshot."""
+    group = sentrio_sentinels
+    master = group.master
+    master.call("CONFIG", "SET", "sync-replica-timeout", 600_000)
+    master.call("SET", "key", "confirmed")
+    with archive.following(master), Client(master) as client, ExitStack() as faults:
+        archive.wait_for_mark()
+        for replica in group.replicas:
+            faults.enter_context(replica.cut_off(master))
+        sent = int(master.info("stats")["total_net_repl_output_bytes"])
+        client.send("SET", "rolled-back", "x" * 100_000)
+        copies = len(group.replicas) + 1
+        wait_until(
+            lambda: (
+                int(master.info("stats")["total_net_repl_output_bytes"]) >= sent + copies * 100_000
+            ),
+            "the archiver's copy",
+        )
+        master.kill()
+        faults.callback(master.recover)
+        wait_until(lambda: group.master is not master, "the failover", timeout=60)
+        wait_until(lambda: group.master.info()["sync_state"] == "serving", "the new master")
+        assert not group.master.call("EXISTS", "rolled-back")
+        group.master.call("SET", "after", 1)
+        archive.wait_for_mark()
+    assert len(archive.snapshots) == 1
+    for time in list_marks(archive):
+        expect(archive.restore(node, format_time(time), "--flush"))
+        assert not node.call("EXISTS", "rolled-back")
+    expect(archive.restore(node, "latest", "--flush"))
+    assert sorted(node.call("KEYS", "*")) == ["after", "key"]
+
+
+def test_an_archiver_is_no_replica(server: ServerProcess, archive: Archive) -> None:
+    assert "archive_age_seconds" not in server.info()
+    with archive.following(server), Client(server) as client:
+        assert client("SET", "key", 1) == OK
+        archive.wait_for_mark()
+        assert client("WAIT", 1, 300) == 0
+        assert server.info()["connected_slaves"] == "0"
+        assert client("ROLE")[2] == []
+        wait_until(lambda: int(server.info().get("archive_age_seconds", -1)) >= 0, "its report")
+        server.call("CONFIG", "SET", "min-replicas-to-write", 1)
+        assert b"NOREPLICAS" in client("SET", "key", 2).text
+        assert b"requires connected replicas" in client("FAILOVER").text
+
+
+def test_a_restart_continues_and_leaves_a_gap(
+    server: ServerProcess, archive: Archive, node: ServerProcess
+) -> None:
+    with archive.following(server) as archiver:
+        server.call("RPUSH", "list", 1)
+        archive.wait_for_mark()
+        stop(archiver)
+    end = archive.ranges[-1][1]
+    server.call("RPUSH", "list", 2)
+    wait_until(lambda: read_clock() > end + MAX_MARK_DISTANCE_MS, "a gap")
+    with archive.following(server):
+        server.call("RPUSH", "list", 3)
+        time = archive.wait_for_mark()
+    assert len(archive.snapshots) == 1
+    for missing in (archive.ranges[0][0] - 1, end + 1, read_clock() + 3_600_000):
+        outcome = expect(archive.restore(node, format_time(missing)), 4, "does not cover")
+        for first, last in archive.ranges:
+            assert f"{format_time(first)} to {format_time(last)}" in outcome.stderr
+    expect(archive.restore(node, format_time(end)))
+    assert node.call("LRANGE", "list", 0, -1) == ["1"]
+    expect(archive.restore(node, time, "--flush"))
+    assert node.call("LRANGE", "list", 0, -1) == ["1", "2", "3"]
+
+
+def test_a_master_that_has_lost_its_data_gets_a_new_snapshot(
+    server: ServerProcess, archive: Archive, node: ServerProcess
+) -> None:
+    server.call("CONFIG", "SET", "save", "")
+    with archive.following(server):
+        server.call("SET", "lost", 1)
+        before = archive.wait_for_mark()
+        server.kill()
+        server.start()
+        server.call("SET", "new", 1)
+        after = archive.wait_for_mark()
+    for time, keys in ((before, ["lost"]), (after, ["new"])):
+        expect(archive.restore(node, time, "--flush"))
+        assert node.call("KEYS", "*") == keys
+
+
+def test_a_stopped_archiver_is_dropped_at_the_output_limit(
+    server: ServerProcess, archive: Archive, node: ServerProcess
+) -> None:
+    server.call("CONFIG", "SET", "client-output-buffer-limit", "replica 2mb 0 0")
+    with archive.following(server) as archiver:
+        archive.wait_for_mark()
+        archiver.send_signal(signal.SIGSTOP)
+        for number in range(40):
+            server.call("SET", number, "x" * 500_000)
+        wait_until(lambda: not server.call("CLIENT", "LIST", "TYPE", "replica"), "its end")
+        archiver.send_signal(signal.SIGCONT)
+        time = archive.wait_for_mark()
+    assert expect(archive.restore(node, time)).document["keys"] == 40
+
+
+def test_a_pattern_selects_the_keys(
+    server: ServerProcess, archive: Archive, node: ServerProcess
+) -> None:
+    with archive.following(server):
+        archive.wait_for_mark()
+        server.call("MSET", "draft", "old", "order:1", "old")
+        server.call("RENAME", "draft", "cart:1")
+        server.call("FUNCTION", "LOAD", LIBRARY)
+        time = archive.wait_for_mark()
+    node.call("MSET", "cart:1", "new", "order:1", "new")
+    assert archive.restore(node, time, "--match", "cart:*", "--flush").code == 2
+    outcome = expect(archive.restore(node, time, "--match", "cart:*", "--replace"))
+    assert "left out" not in outcome.stderr
+    assert node.call("MGET", "cart:1", "order:1") == ["old", "new"]
+    assert node.call("FUNCTION", "LIST") == []
+
+
+def test_damage_is_refused(server: ServerProcess, archive: Archive, node: ServerProcess) -> None:
+    with archive.following(server):
+        archive.wait_for_mark()
+        server.call("SET", "balance", "1000.00")
+        archive.wait_for_mark()
+        time = archive.wait_for_mark()
+    expect(run_tool("restore", "--verify", archive.location, "--to", time, "--json"))
+    expect(run_tool("restore", "--verify", archive.location, "--json"), 4, "--to")
+    folder = Path(archive.location)
+    segment = next(path for path in folder.glob("log/*") if b"1000.00" in path.read_bytes())
+    for path in (segment, folder / archive.snapshots[0]):
+        intact = path.read_bytes()
+        path.write_bytes(intact.replace(b"1000.00", b"9000.00").replace(b"redis-", b"rediz-"))
+        expect(archive.restore(node, time), 4, path.name)
+        path.write_bytes(intact)
+    segment.unlink()
+    expect(archive.restore(node, time), 4)
+    assert node.call("DBSIZE") == 0
+
+
+def test_the_retention_deletes_only_what_no_recent_time_needs(
+    server: ServerProcess, archive: Archive, node: ServerProcess
+) -> None:
+    with archive.following(server, "--retention", "2s") as archiver:
+        server.call("INCR", "counter")
+        archive.wait_for_mark()
+        first = archive.snapshots[0]
+        server.call("INCR", "counter")
+        wait_until(lambda: first not in archive.snapshots, "the retention", timeout=90)
+        stop(archiver)
+    for time in archive.ranges[0][0], archive.ranges[-1][1]:
+        expect(archive.restore(node, format_time(time), "--flush"))
+    assert node.call("GET", "counter") == "2"
+
+
+def test_other_servers_are_refused(oracle: ServerProcess, archive: Archive) -> None:
+    outcome = run_tool("backup", oracle.endpoint, "--follow", archive.location, "--json")
+    expect(outcome, 4, "would take an archiver for a replica")
