@@ -204,6 +204,29 @@ services:
     depends_on:
       form: {condition: service_completed_successfully}
 
+  # .env enables its profile if ARCHIVE is set.
+  archiver:
+    <<: *server
+    profiles: [archive]
+    mem_limit: 256m
+    hostname: archiver
+    command: archiver
+    healthcheck:
+      disable: true
+    environment:
+      <<: *access
+      NODES: *nodes
+      ARCHIVE: ${ARCHIVE:-}
+      # These are passed on if they are set.
+      SENTRIO_ARCHIVE_RETENTION:
+      AWS_ACCESS_KEY_ID:
+      AWS_SECRET_ACCESS_KEY:
+      AWS_ENDPOINT_URL:
+      AWS_REGION:
+    volumes: ["archiver:/data", "secrets:/secrets"]
+    depends_on:
+      form: {condition: service_completed_successfully}
+
   sentinel-1:
     <<: *sentinel
     hostname: sentinel-1
@@ -232,6 +255,7 @@ networks:
   cluster: {}
 
 volumes:
+  archiver: {}
   console: {}
   node-1: {}
   node-2: {}

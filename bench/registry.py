@@ -23,6 +23,7 @@ PUBLISHED: Final = {
     "reshard": "bench.resharding",
 }
 MODULES: Final = PUBLISHED | {
+    "archive": "bench.archive",
     "async-failover": "bench.async_failover",
     "console": "bench.console",
     "durability": "bench.durability",

@@ -1,5 +1,5 @@
 # Alerts for Sentrio. The metrics have redis_exporter's names, so the rules also work for Redis,
-# except those about synchronous replication.
+# except those about synchronous replication and the archive.
 groups:
   - name: sentrio
     rules:
@@ -108,6 +108,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot write its data to disk"
+
+      # The nodes keep counting if the archiver has died. -1 means that the archive is still empty.
+      - alert: ArchiveBehind
+        expr: min by (job) (redis_archive_age_seconds >= 0) > 60 or max by (job) (redis_archive_age_seconds) < 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The archive of {{ $labels.job }} lacks the latest writes"
 
       - alert: ClientsNearlyTooMany
         expr: redis_connected_clients > 0.9 * redis_config_maxclients

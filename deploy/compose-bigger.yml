@@ -74,6 +74,7 @@ services:
   node-6: *old
   router: *old
   console: *old
+  archiver: *old
 
   form:
     environment:

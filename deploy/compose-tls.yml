@@ -40,6 +40,7 @@ services:
   form: *secure
   router: *secure
   console: *secure
+  archiver: *secure
   sentinel-1: *secure
   sentinel-2: *secure
   sentinel-3: *secure

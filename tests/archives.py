@@ -44,9 +44,11 @@ class Archive:
         ):
             try:
                 yield process
+            except BaseException as error:
+                error.add_note(f"The archiver's log:\n{self.log.read_text()}")
+                raise
             finally:
                 process.kill()
-                print(self.log.read_text())
         assert "Traceback" not in self.log.read_text()
 
     def list_names(self, folder: str) -> list[str]:
@@ -66,7 +68,7 @@ class Archive:
     def wait_for_mark(self) -> str:
         """Return the time of a stored mark that is later than the call."""
         now = read_clock()
-        wait_until(lambda: any(last > now for _, last in self.ranges), "a mark", timeout=90)
+        wait_until(lambda: any(end > now for _, end in self.ranges), "a mark", 90, interval=0.1)
         return format_time(self.ranges[-1][1])
 
     def restore(self, server: ServerProcess, time: str, *options: str) -> Outcome:

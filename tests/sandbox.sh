@@ -126,6 +126,18 @@ sentrio() {
             kill -0 "$server" || { cat "$log" && return 1; }
             ;;
         cli) command sentrio "$@" ;;
+        cluster)
+            if [[ $* != *--follow* ]]; then
+                printf 'y\ny\n' | command sentrio "$@"
+                return
+            fi
+            # The archiver runs until it has stored something.
+            log=$(mktemp)
+            env sentrio "$@" >"$log" 2>&1 &
+            wait_for eval "grep ^OK $log || ! kill -0 $!"
+            cat "$log"
+            kill $! && wait $!
+            ;;
         *)
             printf 'y\ny\n' | command sentrio "$@"
             ;;

@@ -147,6 +147,7 @@ class Feed:
 
     def serve_archiver(self, replica: Replica) -> None:
         """Send an archiver the stream up to the current offset."""
+        self.trim()  # Otherwise the backlog would keep a burst of writes until the next one.
         replica.requested = self._history.offset
         if not replica.unsent:
             self._catch_up(replica)
@@ -177,3 +178,5 @@ class Feed:
             self.online.remove(replica)
         if not self.online:
             self._pending = []
+        if replica.is_archiver:
+            self.trim()

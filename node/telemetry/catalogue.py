@@ -419,6 +419,12 @@ REPLICATION: Final = [
         "repl_backlog_history_bytes",
         "Bytes of data in the replication backlog.",
     ),
+    _gauge(
+        "archive_age_seconds",
+        "",
+        "Age of the newest instant in the archive, or -1 if it has none. Absent until an archiver "
+        "has reported to this node.",
+    ),
     _gauge("sync_full", "replica_resyncs_full", "Full resyncs with replicas."),
     _gauge(
         "sync_partial_ok",

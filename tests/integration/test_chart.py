@@ -27,6 +27,7 @@ EVERYTHING: Final = {
     "sentinels": {"count": 5},
     "routers": {"count": 1, "service": {"type": "LoadBalancer", "annotations": {"a": "b"}}},
     "tls": {"enabled": True},
+    "archive": {"url": "s3://backups/shop", "existingSecret": "store"},
     "outside": {"enabled": True},
     "serviceMonitor": {"enabled": True, "labels": {"release": "prometheus"}},
     "nodeSelector": {"disk": "ssd"},
@@ -93,6 +94,15 @@ def test_directives_reach_the_servers() -> None:
 def test_wrong_values_are_refused(values: Object, complaint: str) -> None:
     with pytest.raises(RuntimeError, match=f"(?s)Error: .*{complaint}"):
         render(**values)
+
+
+def test_one_value_starts_the_archiver() -> None:
+    assert not [name for name in render() if "archiver" in name]
+    objects = render(archive={"url": "s3://backups/shop"})
+    (pod,) = [each["spec"]["template"] for name, each in objects.items() if "archiver" in name]
+    (container,) = pod["spec"]["containers"]
+    assert container["args"] == ["archiver"]
+    assert {"name": "ARCHIVE", "value": "s3://backups/shop"} in container["env"]
 
 
 def test_scaling_restarts_only_the_manager() -> None:

@@ -88,6 +88,14 @@ STAGES: Final = {
     "Restore RDB files": """
         redis-cli -h new-node -p 7001 GET greeting | grep hello || return
         redis-cli -h new-node -p 7001 FCALL greet 0 | grep hi""",
+    "Archive continuously": """
+        end_servers
+        PROGRAM="sentrio node" start_cluster 2 127.0.0.1:700{1,2}""",
+    # On a busy machine, the archive may need longer than the reader has waited.
+    "Make the mistake": """
+        wait_for eval 'before=$(date +%s)
+            sentrio cluster restore --verify archive --to $before | grep "Keys: 3,"'""",
+    "Restore a point in time": "PROGRAM='sentrio node' start_cluster 1 10.2.0.1:7001",
     "Add a shard": """
         start_cluster 3 10.0.0.{1,2,3}:6379
         start_redis 10.0.0.7 6379 --cluster-enabled yes
@@ -145,6 +153,8 @@ CHANGES: Final = {
     "kill,stop --seconds": ("kill,stop --dry-run --seconds", "It takes five minutes."),
     "--compose": ("--help --compose", "It needs a Docker engine."),
     "/backup/": ("backup/", "The sandbox has no root folder of its own."),
+    "s3://backups/shop": ("archive", "It needs an object store. test_archive_store.py has one."),
+    "'2030-01-31 12:00:00'": ("latest", "The archive has only just begun."),
     "/srv/test": ("srv/test", "The sandbox has no root folder of its own."),
     "check-cluster": ("check-cluster --help", "It needs a Docker engine."),
 }

@@ -41,7 +41,8 @@ class Stack:
 
     def __init__(self, engine: Docker) -> None:
         self._engine = engine
-        self._services = read_compose(["docker-compose.yml"])["services"]
+        services = read_compose(["docker-compose.yml"])["services"]
+        self._services = {name: each for name, each in services.items() if "profiles" not in each}
         self._variables = engine.variables | {"IMAGE": IMAGE, "BASE_IMAGE": engine.base_image}
 
     def reuse_wheel(self) -> None:

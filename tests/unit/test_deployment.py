@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import json
 import os
 import re
 import shutil
@@ -19,8 +20,11 @@ import yaml
 
 from sentrio.node.config import make_config
 from sentrio.programs import refuse_statement
-from tests.containers import COMPOSE_FILES, VARIABLE, read_compose, read_settings, record
+from tests.conftest import require_fetched
+from tests.containers import COMPOSE_FILES, VARIABLE, Programs, read_compose, read_settings, record
+from tests.engines import CLIENTS
 from tests.installation import ROOT
+from tests.oracles import locate
 
 Service = dict[str, Any]
 FOREIGN = ("prometheus", "grafana", "chaos")
@@ -85,7 +89,8 @@ def test_services(names: tuple[str, ...]) -> None:
         if name in BRIEF:
             continue
         assert service["hostname"] == name
-        assert service["healthcheck"]["test"] == ["CMD", "sentrio-container", "ready"]
+        if name != "archiver":  # it does not listen
+            assert service["healthcheck"]["test"] == ["CMD", "sentrio-container", "ready"]
         volumes = service.get("volumes", [])
         if name != "router":  # it has no data
             assert volumes.pop(0) == f"{name}:/data"
@@ -163,6 +168,27 @@ def test_the_router_knows_all_nodes(names: tuple[str, ...]) -> None:
     assert config.text("requirepass") == 'a "b'
     assert 6379 in (config.integer("port"), config.integer("tls-port"))
     assert not config.boolean("protected-mode")
+
+
+def test_the_archiver_follows_the_nodes(tmp_path: Path) -> None:
+    service = read_compose(["docker-compose.yml"], {"ARCHIVE": "s3://b/p"})["services"]["archiver"]
+    variables = {**environment_of(service), "DATA": str(tmp_path)}
+    done = Programs(recorded=True).run(service["command"], **variables)
+    assert json.loads(done.stdout)[0] == ["cluster", "backup", "--follow", "s3://b/p"]
+
+
+@pytest.mark.parametrize("archive", ["", "s3://b/p"])
+def test_one_setting_starts_the_archiver(archive: str) -> None:
+    compose = require_fetched(locate(CLIENTS["docker-compose"]))
+    done = subprocess.run(
+        [compose, "config", "--services"],
+        cwd=ROOT,
+        env={**os.environ, "ARCHIVE": archive},
+        capture_output=True,
+        text=True,
+        check=True,
+    )
+    assert ("archiver" in done.stdout.split()) == bool(archive)
 
 
 @files

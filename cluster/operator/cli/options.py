@@ -86,8 +86,10 @@ def _is_mistyped_entry(error: click.BadParameter, args: Sequence[str]) -> bool:
     """
     if isinstance(error, click.MissingParameter) or not error.param or error.param.name != "entry":
         return False
+    if "'s3'" in error.message:  # the scheme of an archive
+        return False
     word = next((each for each in args if f"'{each}'" in error.message), ":")
-    is_path = ("/" in word and "://" not in word) or word.startswith("s3://") or Path(word).exists()
+    is_path = ("/" in word and "://" not in word) or Path(word).exists()
     return word.isdecimal() or (re.search(r"[:.]", word) is not None and not is_path)
 
 

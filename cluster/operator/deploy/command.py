@@ -45,6 +45,7 @@ DEFAULT_IMAGE: Final = "sentrio:latest"
 SECRET_BYTES: Final = 24
 NAME: Final = re.compile(r"[a-z0-9]([a-z0-9._-]*[a-z0-9])?", re.IGNORECASE)
 SIZE: Final = re.compile(r"(\d+(?:\.\d+)?) ?([mgt])i?b?", re.IGNORECASE)
+ARCHIVE: Final = re.compile(r"(s3://|/)\w[\w./-]*", re.ASCII)
 FIXED_OPTIONS: Final = ("replicas", "tls", "compose", "image")
 """The options that all hosts of a deployment have in common."""
 
@@ -70,6 +71,16 @@ def parse_name(text: str) -> str:
     raise ValueError(f"'{text}' is not an IP address or a host name. Leave out ports and users.")
 
 
+def parse_archive(text: str) -> str:
+    """Parse an s3:// URL or an absolute path, which need no quoting. Raises ValueError."""
+    if not ARCHIVE.fullmatch(text):
+        raise ValueError(
+            f"'{text}' is neither s3://BUCKET/PREFIX nor an absolute path of letters, digits, dots "
+            "and hyphens."
+        )
+    return text
+
+
 def parse_size(text: str) -> int:
     """Parse a size such as `16gb` into bytes. Raises ValueError."""
     if not (match := SIZE.fullmatch(text)):
@@ -90,6 +101,7 @@ class DeployRequest:
     tls_names: Sequence[str]
     compose: bool
     image: str
+    archive: str | None
     add: bool
     overwrite: bool
     given: frozenset[str]
@@ -147,6 +159,12 @@ class DeployRequest:
 @click.option("--compose", is_flag=True, help="Write compose files instead of systemd units.")
 @click.option("--image", default=DEFAULT_IMAGE, show_default=True, help="The image for --compose.")
 @click.option(
+    "--archive",
+    type=ParsedType("dest", parse_archive),
+    help="Have the first host archive all writes at this s3:// URL, or in this folder. The store's "
+    "address and keys are copied from the variables AWS_*.",
+)
+@click.option(
     "--dir",
     "folder",
     type=click.Path(path_type=Path, file_okay=False),
@@ -195,13 +213,13 @@ def make_plan(request: DeployRequest) -> tuple[DeploymentPlan, Sequence[Host]]:
         return plan, plan.hosts
     if old is None:
         raise Refused(f"{folder} has no {PLAN_NAME}. Name the deployment's folder with --dir.")
-    fixed = FIXED_OPTIONS if request.add else (*FIXED_OPTIONS, "memory", "shards")
+    fixed = (*FIXED_OPTIONS, "archive") if request.add else (*FIXED_OPTIONS, "memory", "shards")
     if changed := [name for name in fixed if name in request.given]:
         raise click.UsageError(
             f"--{changed[0]} is taken from {folder / PLAN_NAME}. Leave it out, or to plan a new "
             "deployment, name all hosts and options with --overwrite."
         )
-    old = _add_names(old, request.tls_names)
+    old = _add_names(replace(old, archive=request.archive or old.archive), request.tls_names)
     if not request.add:
         return old, old.hosts
     memory = request.memory if "memory" in request.given else old.hosts[-1].memory
@@ -229,6 +247,7 @@ def _draft_plan(request: DeployRequest, old: DeploymentPlan | None) -> Deploymen
         tls=request.tls,
         client_names=old.client_names if old else (),
         image=request.image if request.compose else "",
+        archive=request.archive or (old.archive if old else ""),
     )
     return _add_names(draft, request.tls_names)
 

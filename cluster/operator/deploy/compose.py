@@ -7,7 +7,12 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from sentrio.cluster.operator.deploy.plan import MIB, DeploymentPlan
-from sentrio.cluster.operator.deploy.services import FORM_ENVIRONMENT, TLS_FOLDER, Service
+from sentrio.cluster.operator.deploy.services import (
+    ARCHIVER_ENVIRONMENT,
+    FORM_ENVIRONMENT,
+    TLS_FOLDER,
+    Service,
+)
 
 OWNER: Final = 999
 """The user and group of the image (`deploy/Dockerfile`)."""
@@ -45,11 +50,14 @@ def _describe(plan: DeploymentPlan, service: Service) -> Iterator[str]:
         yield f"stop_grace_period: {'10m' if service.kind == 'node' else '20s'}"
         yield f'environment: {{METRICS_PORT: "{service.metrics_port}"}}'
     else:
-        yield "restart: on-failure"
-        yield f"env_file: {FORM_ENVIRONMENT}"
+        is_form = service.kind == "form"
+        yield f"restart: {'on-failure' if is_form else 'unless-stopped'}"
+        yield f"env_file: {FORM_ENVIRONMENT if is_form else ARCHIVER_ENVIRONMENT}"
         yield "healthcheck: {disable: true}"
     yield "volumes:"
     yield f"  - {service.folder}:{service.folder}"
+    if service.archive:
+        yield f"  - {service.archive}:{service.archive}"
     if service.config and not service.config_path.startswith(service.folder):
         yield f"  - {service.config_path}:{service.config_path}"
     if plan.tls:

@@ -11,6 +11,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
@@ -21,7 +22,11 @@ from urllib.parse import quote
 from sentrio.cluster.operator.deploy.compose import format_compose_file
 from sentrio.cluster.operator.deploy.installer import format_installer
 from sentrio.cluster.operator.deploy.plan import FIRST_NODE_PORT, DeploymentPlan, Host
-from sentrio.cluster.operator.deploy.services import format_form_environment, list_services
+from sentrio.cluster.operator.deploy.services import (
+    format_archiver_environment,
+    format_form_environment,
+    list_services,
+)
 from sentrio.cluster.operator.deploy.systemd import format_units
 from sentrio.cluster.operator.deployment.authority import (
     KeyPair,
@@ -109,6 +114,8 @@ def _list_host_files(
     services = list_services(plan, host)
     texts = {Path(each.config_path).name: each.config for each in services if each.config}
     texts["form.env"] = format_form_environment(plan)
+    if any(service.kind == "archiver" for service in services):
+        texts["archiver.env"] = format_archiver_environment(plan, os.environ)
     texts[INSTALLER_NAME] = format_installer(plan, host, services)
     if plan.image:
         texts["compose.yml"] = format_compose_file(plan, services)

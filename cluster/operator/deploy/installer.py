@@ -10,6 +10,7 @@ from typing import Final
 from sentrio.cluster.operator.deploy.compose import OWNER
 from sentrio.cluster.operator.deploy.plan import MIB, DeploymentPlan, Host
 from sentrio.cluster.operator.deploy.services import (
+    ARCHIVER_ENVIRONMENT,
     CONFIG_FOLDER,
     DATA_FOLDER,
     FORM_ENVIRONMENT,
@@ -116,6 +117,11 @@ install -d /etc/sysctl.d
 echo 'vm.overcommit_memory = 1' >/etc/sysctl.d/60-sentrio.conf
 sysctl -q -p /etc/sysctl.d/60-sentrio.conf || echo "install: Set vm.overcommit_memory by hand." >&2
 """
+ARCHIVER: Final = r"""
+[ -e @archiver_environment ] || put root 600 archiver.env @archiver_environment
+"""
+ARCHIVE_FOLDER: Final = r"""[ -d @archive ] || install -d -o "$owner" -g "$owner" -m 700 @archive
+"""
 CERTIFICATES: Final = r"""
 install -d -g "$owner" -m 750 @tls
 for name in ca.crt tls.key tls.crt; do
@@ -144,6 +150,8 @@ def format_installer(plan: DeploymentPlan, host: Host, services: Sequence[Servic
         CHECK_MAXMEMORY if host.nodes else "",
         COMPOSE_PROGRAM if plan.image else SYSTEMD_PROGRAM,
         FILES,
+        ARCHIVER if any(service.kind == "archiver" for service in services) else "",
+        ARCHIVE_FOLDER if any(service.archive for service in services) else "",
         CERTIFICATES if plan.tls else "",
         COMPOSE_START if plan.image else SYSTEMD_START,
     ]
@@ -162,6 +170,8 @@ def format_installer(plan: DeploymentPlan, host: Host, services: Sequence[Servic
         data=DATA_FOLDER,
         tls=TLS_FOLDER,
         form_environment=FORM_ENVIRONMENT,
+        archiver_environment=ARCHIVER_ENVIRONMENT,
+        archive=plan.archive,
         names=" ".join(service.name for service in services),
         configs=" ".join(service.config_path for service in services if service.config),
         target=TARGET,

@@ -21,6 +21,7 @@ MAX_NODES_PER_HOST: Final = 100
 MIB: Final = 1 << 20
 MIN_SYSTEM_MEMORY: Final = 512 * MIB
 SENTINEL_MEMORY: Final = 192 * MIB
+ARCHIVER_MEMORY: Final = 256 * MIB  # taken from the system's share
 MIN_ROUTER_MEMORY: Final = 384 * MIB
 EMPTY_NODE_MEMORY: Final = 64 * MIB
 DATA_SHARE: Final = 0.6
@@ -70,7 +71,8 @@ class DeploymentPlan:
 
     All nodes have the same ``maxmemory``, since any of them may have to hold any shard.
     ``client_names`` are in all certificates, beside each host's own. ``protected_control`` is off
-    in plans that predate it, whose sentinels log in with the password.
+    in plans that predate it, whose sentinels log in with the password. ``archive`` is an absolute
+    path on the first host or an s3:// URL, or empty.
     """
 
     hosts: tuple[Host, ...]
@@ -82,6 +84,7 @@ class DeploymentPlan:
     client_names: Sequence[str] = ()
     image: str = ""
     maxmemory: int = 0
+    archive: str = ""
 
     @property
     def operator_password(self) -> str:

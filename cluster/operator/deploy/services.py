@@ -5,11 +5,12 @@ The paths are the same under systemd and in containers.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from sentrio.cluster.operator.deploy.plan import (
+    ARCHIVER_MEMORY,
     FIRST_NODE_PORT,
     MIB,
     ROUTER_PORT,
@@ -25,6 +26,11 @@ CONFIG_FOLDER: Final = "/etc/sentrio"
 DATA_FOLDER: Final = "/var/lib/sentrio"
 TLS_FOLDER: Final = f"{CONFIG_FOLDER}/tls"
 FORM_ENVIRONMENT: Final = f"{CONFIG_FOLDER}/form.env"
+ARCHIVER_ENVIRONMENT: Final = f"{CONFIG_FOLDER}/archiver.env"
+ARCHIVE_VARIABLES: Final = (
+    *("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_ENDPOINT_URL", "AWS_REGION"),
+    "SENTRIO_ARCHIVE_RETENTION",
+)
 CLUSTER_NAME: Final = "sentrio"
 """The name by which the sentinels know the cluster."""
 ROUTER_METRICS_PORT: Final = 9119
@@ -39,7 +45,8 @@ FORM_WAIT_SECONDS: Final = 60
 class Service:
     """One process. ``arguments`` follow `sentrio`, and ``memory`` is its limit in bytes.
 
-    `form` ends when its work is done. It has no config file and no metrics.
+    `form` ends when its work is done. It has no config file and no metrics, and neither has
+    `archiver`, which may also write to the folder ``archive``.
     """
 
     name: str
@@ -49,15 +56,16 @@ class Service:
     config_path: str = ""
     config: str = ""
     metrics_port: int = 0
+    archive: str = ""
 
     @property
     def kind(self) -> str:
-        """`node`, `sentinel`, `router` or `form`."""
+        """`node`, `sentinel`, `router`, `form` or `archiver`."""
         return self.name.partition("-")[0]
 
     @property
     def folder(self) -> str:
-        """The only folder that the process may write to."""
+        """The folder of the process."""
         return f"{DATA_FOLDER}/{self.name}"
 
 
@@ -68,6 +76,7 @@ def list_services(plan: DeploymentPlan, host: Host) -> list[Service]:
         *(_describe_node(plan, host, number) for number in range(host.nodes)),
         _describe_router(plan, host),
         _describe_form(plan),
+        *([_describe_archiver(plan)] if plan.archive and host == plan.hosts[0] else []),
     ]
 
 
@@ -160,9 +169,31 @@ def _describe_form(plan: DeploymentPlan) -> Service:
     arguments = [
         *("cluster", "form", *map(str, plan.nodes), "--replicas", str(plan.replicas)),
         *("--wait", str(FORM_WAIT_SECONDS), "--yes"),
-        *(("--tls", "--cacert", f"{TLS_FOLDER}/ca.crt") if plan.tls else ()),
+        *_list_tls_options(plan),
     ]
     return Service("form", "Forms or joins the Sentrio cluster", arguments, SENTINEL_MEMORY)
+
+
+def _describe_archiver(plan: DeploymentPlan) -> Service:
+    arguments = ["cluster", "backup", "--follow", plan.archive, *_list_tls_options(plan)]
+    folder = plan.archive if plan.archive.startswith("/") else ""
+    return Service("archiver", "Sentrio archiver", arguments, ARCHIVER_MEMORY, archive=folder)
+
+
+def _list_tls_options(plan: DeploymentPlan) -> list[str]:
+    return ["--tls", "--cacert", f"{TLS_FOLDER}/ca.crt"] if plan.tls else []
+
+
+def format_archiver_environment(plan: DeploymentPlan, variables: Mapping[str, str]) -> str:
+    """Return the file ARCHIVER_ENVIRONMENT, with those of ``variables`` that concern it."""
+    return _join(
+        [
+            f"SENTRIO_AUTH={plan.operator_password}",
+            f"SENTRIO_URL={' '.join(map(str, plan.nodes))}",
+            f"TMPDIR={DATA_FOLDER}/archiver",
+            *(f"{name}={variables[name]}" for name in ARCHIVE_VARIABLES if variables.get(name)),
+        ]
+    )
 
 
 def format_form_environment(plan: DeploymentPlan) -> str:

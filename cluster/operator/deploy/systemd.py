@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from sentrio.cluster.operator.deploy.plan import MIB
-from sentrio.cluster.operator.deploy.services import FORM_ENVIRONMENT, Service
+from sentrio.cluster.operator.deploy.services import ARCHIVER_ENVIRONMENT, FORM_ENVIRONMENT, Service
 
 RELEASES: Final = "/opt/sentrio"
 """Has a virtual environment for each installation, and the link `current` to one of them."""
@@ -37,6 +37,13 @@ EnvironmentFile={FORM_ENVIRONMENT}
 # It fails as long as other hosts are missing.
 Restart=on-failure
 RestartSec=2
+""",
+    "archiver": f"""\
+Type=exec
+EnvironmentFile={ARCHIVER_ENVIRONMENT}
+Restart=always
+RestartSec=2
+TimeoutStopSec=20s
 """,
 }
 SANDBOX: Final = """\
@@ -87,7 +94,7 @@ def format_units(services: Sequence[Service]) -> dict[str, str]:
 
 def _format_unit(service: Service, services: Sequence[Service]) -> str:
     # Units stop in reverse order. A master needs the sentinels to go on without its replica.
-    needed = {"node": "sentinel", "form": "node"}.get(service.kind)
+    needed = {"node": "sentinel", "form": "node", "archiver": "node"}.get(service.kind)
     after = ["network-online.target", *(name_unit(s) for s in services if s.kind == needed)]
     command = [f"{RELEASES}/current/bin/sentrio", *service.arguments]
     if service.config:
@@ -109,6 +116,7 @@ def _format_unit(service: Service, services: Sequence[Service]) -> str:
         "StateDirectoryMode=0750",
         f"WorkingDirectory={service.folder}",
         *([f"ReadWritePaths={service.config_path}"] if service.kind == "node" else []),
+        *([f"ReadWritePaths={service.archive}"] if service.archive else []),
         f"MemoryMax={service.memory // MIB}M",
         BY_KIND[service.kind],
         SANDBOX,

@@ -46,7 +46,8 @@ class NodeStatus:
     progress. ``guarantee`` is that of a master's shard, as in `deployment/guarantees.py`. A replica
     has `asynchronous` if it takes no part, ``is_in_sync`` if it is in the in-sync set, and
     ``is_eligible`` if it may be. ``hits`` and ``misses`` count key lookups since the node started,
-    and ``round_trip_ms`` is how long it took to answer the last poll.
+    and ``round_trip_ms`` is how long it took to answer the last poll. ``archive_age`` is the node's
+    `archive_age_seconds`, or None if no archiver has reported to it.
 
     The field names are the keys of `sentrio top --json`.
     """
@@ -74,6 +75,7 @@ class NodeStatus:
     hits: int = 0
     misses: int = 0
     round_trip_ms: float = 0.0
+    archive_age: int | None = None
 
     @property
     def is_reachable(self) -> bool:
@@ -166,6 +168,13 @@ class Survey:
         return [
             n for n in self.nodes if n.role is ServerRole.MASTER and (n.is_reachable or n.slots)
         ]
+
+    @property
+    def archive_age(self) -> int | None:
+        """Seconds since the archive's newest instant. -1: it is empty. None: there is none."""
+        ages = [n.archive_age for n in self.nodes if n.is_reachable and n.archive_age is not None]
+        # A node that the archiver could not reach has an older report.
+        return min(ages, key=lambda age: (age < 0, age), default=None)
 
     def replicas_of(self, address: Address) -> list[NodeStatus]:
         """Return the replicas of a master."""

@@ -677,7 +677,7 @@ def import_(
     exit_codes=EXIT_CODES,
     examples={
         "sentrio cluster backup 7000 backup": "Save all data to the new folder `backup`.",
-        "sentrio cluster backup 7000 --follow s3://backups/shop --retention 30d": (
+        "sentrio cluster backup 7000 --follow archive --retention 30d": (
             "Archive continuously, so that any second of the last 30 days can be restored."
         ),
     },
@@ -694,6 +694,8 @@ def import_(
     "--retention",
     default=DEFAULT_RETENTION,
     show_default=True,
+    envvar="SENTRIO_ARCHIVE_RETENTION",
+    show_envvar=True,
     metavar="DURATION",
     help="With --follow, how far back the archive reaches: a number and s, m, h or d.",
 )
@@ -762,8 +764,8 @@ def _follow(
         "sentrio cluster restore 7000 backup/shard-1.rdb --replace --yes": (
             "Add the keys of one RDB file to the existing ones."
         ),
-        "sentrio cluster restore 7000 archive --to '5m ago' --match 'cart:*' --replace": (
-            "Bring back the carts of five minutes ago from an archive."
+        "sentrio cluster restore 7000 archive --to latest --match 'cart:*' --replace": (
+            "Bring back only the carts, as of the newest second in an archive."
         ),
     },
 )

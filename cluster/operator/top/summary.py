@@ -22,6 +22,7 @@ from sentrio.cluster.operator.top.table import (
 
 MAX_SHARDS: Final = 8
 MAX_PROBLEMS: Final = 5
+MAX_ARCHIVE_AGE_SECONDS: Final = 60  # as in the alert ArchiveBehind
 HEADER: Final = ("master", "replicas", "keys", "memory", "ops/s", "state")
 NUMBER_COLUMNS: Final = range(1, 5)
 
@@ -36,6 +37,7 @@ def format_summary(survey: Survey, width: int) -> list[Text]:
         "routers": _draw_count(survey.routers),
         "failovers": Text("" if survey.obstacles else _describe_guarantee(survey.masters)),
         "the last": draw_failover(survey.failovers[0], "") if survey.failovers else Text(),
+        "archive": _draw_archive(survey.archive_age),
     }
     lines += [Text.assemble((f"{name:<11}", "dim"), text) for name, text in facts.items() if text]
     if problems:
@@ -99,6 +101,15 @@ def _draw_shard(survey: Survey, master: NodeStatus) -> list[Text]:
 def _draw_count(servers: Sequence[NodeStatus]) -> Text:
     up = sum(server.is_reachable for server in servers)
     return Text(f"{up} of {len(servers)} up" if servers else "")
+
+
+def _draw_archive(age: int | None) -> Text:
+    if age is None:
+        return Text()
+    if 0 <= age <= MAX_ARCHIVE_AGE_SECONDS:
+        return Text(f"{age} s old")
+    state = "empty so far" if age < 0 else f"{age:,} s old, and behind"
+    return Text(f"{state}: see the archiver's log", STYLES[Severity.TRANSIENT])
 
 
 def _describe_guarantee(masters: Sequence[NodeStatus]) -> str:

@@ -42,6 +42,7 @@ from sentrio.cluster.operator.up.options import (
     ROUTER_NEEDS_SENTRIO,
     find_given,
     make_plan,
+    parse_archive,
     parse_directives,
     parse_optional_port,
     parse_port,
@@ -135,6 +136,14 @@ def folder_option(help: str) -> Callable[[Callable[..., None]], Callable[..., No
     metavar="PORT|auto|no",
     help=f"The port of the console for the browser. `auto` takes {CONSOLE_PORT}, or the next free "
     "one.",
+)
+@click.option(
+    "--archive",
+    callback=parse_archive,
+    default="",
+    metavar="DEST",
+    help="Archive all writes in this folder or at this s3:// URL, so that `sentrio cluster restore "
+    "--to` can go back to any second.",
 )
 @folder_option("The folder for the nodes' data. If it has a cluster, that cluster is resumed.")
 @click.option(

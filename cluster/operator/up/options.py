@@ -18,6 +18,7 @@ from sentrio.cluster.operator.deployment.local.plan import (
     ClusterPlan,
     find_directive,
 )
+from sentrio.cluster.operator.tool.archive import S3_SCHEME
 from sentrio.cluster.operator.tool.layout import MIN_MASTERS
 from sentrio.cluster.operator.up.ports import find_ports
 from sentrio.node.client.address import LOOPBACK
@@ -47,6 +48,15 @@ def parse_optional_port(_: click.Context, __: click.Parameter, value: str) -> in
     if not value.isdecimal() or not 1 <= int(value) <= MAX_PORT:
         raise click.BadParameter(f"'{value}' is neither a port, `auto` nor `no`.")
     return int(value)
+
+
+def parse_archive(_: click.Context, __: click.Parameter, value: str) -> str:
+    """Return a URL, or a path that the archiver finds from its own folder. Raises BadParameter."""
+    if "://" not in value:
+        return str(Path(value).absolute()) if value else ""
+    if not value.startswith(S3_SCHEME):
+        raise click.BadParameter(f"'{value}' is neither a folder nor an {S3_SCHEME} URL.")
+    return value
 
 
 def parse_directives(_: click.Context, __: click.Parameter, words: Sequence[str]) -> Sequence[str]:
@@ -85,6 +95,8 @@ def make_plan(
     if not plan.supports_router:
         if plan.router > 0:
             raise click.UsageError(f"--router: {ROUTER_NEEDS_SENTRIO} Leave one of them out.")
+        if plan.archive:
+            raise click.UsageError("--archive needs Sentrio nodes. Leave out --node-command.")
         plan = replace(plan, router=0)
     check_directives(context, plan.directives, known=not plan.node_command)
     if plan.user and not plan.secret:

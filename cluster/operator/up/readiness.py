@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Mapping, Sequence
 from typing import Final
 
@@ -23,6 +24,7 @@ from sentrio.node.client.info import parse_info
 
 START_TIMEOUT_SECONDS: Final = 600.0
 """How long nodes may take to answer. Loading a large dataset is slow."""
+ARCHIVE_TIMEOUT_SECONDS: Final = 15.0
 POLL_INTERVAL_SECONDS: Final = 0.05
 
 
@@ -67,6 +69,20 @@ async def await_router(pool: NodePool, process: ManagedProcess) -> None:
             if trio.current_time() > deadline:
                 raise Failed(f"{process.address}: {error}") from None
         await trio.sleep(POLL_INTERVAL_SECONDS)
+
+
+async def await_archive(pool: NodePool, archiver: ManagedProcess) -> bool:
+    """Wait a while for the archiver to report a current archive. Return whether it has."""
+    began = trio.current_time()
+    with trio.move_on_after(ARCHIVE_TIMEOUT_SECONDS):
+        while not archiver.ended:
+            with contextlib.suppress(Unreachable, ErrorReply):
+                info = parse_info(await pool.call(pool.entry, "INFO", "replication"))
+                # An earlier run's archive is older than this archiver.
+                if 0 <= int(info.get("archive_age_seconds", -1)) <= trio.current_time() - began - 1:
+                    return True
+            await trio.sleep(POLL_INTERVAL_SECONDS)
+    return False
 
 
 async def await_console(process: ManagedProcess) -> bool:

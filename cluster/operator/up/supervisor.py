@@ -29,6 +29,7 @@ from sentrio.cluster.operator.deployment.local.certificates import (
 )
 from sentrio.cluster.operator.deployment.local.control import outside_request
 from sentrio.cluster.operator.deployment.local.folder import (
+    ARCHIVER_HOME,
     CONSOLE_HOME,
     RESIZING,
     ROUTER_HOME,
@@ -47,9 +48,10 @@ from sentrio.cluster.operator.deployment.node_pool import NodePool, pause_pollin
 from sentrio.cluster.operator.tool.forming import check_memory
 from sentrio.cluster.operator.up.formation import form, reshape
 from sentrio.cluster.operator.up.ports import claim_ports
-from sentrio.cluster.operator.up.processes import ManagedProcess, start, stop
+from sentrio.cluster.operator.up.processes import LOG_NAME, ManagedProcess, start, stop
 from sentrio.cluster.operator.up.readiness import (
     await_answers,
+    await_archive,
     await_console,
     await_router,
     find_readiness_problem,
@@ -63,6 +65,7 @@ READY_TIMEOUT_SECONDS: Final = 60.0
 """Seconds that a formed cluster may take until it is ready."""
 POLL_INTERVAL_SECONDS: Final = 0.05
 REPLY_TIMEOUT_SECONDS: Final = 5.0
+NO_ADDRESS: Final = Address(LOOPBACK, 0)  # of the archiver, which does not listen
 
 
 class ClusterSupervisor:
@@ -82,6 +85,7 @@ class ClusterSupervisor:
         self.sentinels: list[ManagedProcess] = []
         self.routers: list[ManagedProcess] = []  # at most one
         self._consoles: list[ManagedProcess] = []  # at most one. The cluster works without it
+        self._archivers: list[ManagedProcess] = []  # likewise
         self.pool = NodePool(
             open_local_network(folder, plan.tls),
             plan.addresses[0],
@@ -150,9 +154,10 @@ class ClusterSupervisor:
         for process in self.processes:
             if process.poll() and self.state == "running":
                 self.log(self._describe_end(process))
-        for console in self._consoles:
-            if console.poll() and not self.stopping:
-                self.log(f"The console has ended ({console.ended}). Its log: {console.tail()}")
+        for name, helpers in (("console", self._consoles), ("archiver", self._archivers)):
+            for helper in helpers:
+                if helper.poll() and not self.stopping:
+                    self.log(f"The {name} has ended ({helper.ended}). Its log: {helper.tail()}")
         # Keep running if a node was stopped on request, since the user may start it again.
         if self.nodes and all(node.ended and not node.is_dismissed for node in self.nodes):
             self._all_nodes_exited.set()
@@ -299,6 +304,8 @@ class ClusterSupervisor:
         else:
             seconds = trio.current_time() - began
             self.log(f"The cluster is ready after {seconds:.1f} s: {plan}")
+        if plan.archive:
+            await self._start_archiver()
         if plan.is_control_protected:
             self.log(f"The password for operators is the secret in {self.folder / SECRET_NAME}")
         self.log(f"Connect with: {plan.connect_command(self.folder)}")
@@ -311,6 +318,19 @@ class ClusterSupervisor:
         self.settled.set()
         await self._all_nodes_exited.wait()
         raise Failed("All nodes have exited.")
+
+    async def _start_archiver(self) -> None:
+        """Start the archiver, and give it a moment, so that the first writes can be restored."""
+        folder = self.folder.absolute()
+        try:
+            archiver = start(self.plan.archiver_words(folder), folder / ARCHIVER_HOME, NO_ADDRESS)
+        except OSError as error:
+            raise Failed(f"Cannot start the archiver: {error.strerror}") from None
+        self._archivers.append(archiver)
+        if await await_archive(self.pool, archiver):
+            self.log(f"Archiving to {self.plan.archive} (process {archiver.pid})")
+        else:
+            self.log(f"Warning: the archive is not current yet. See {archiver.folder / LOG_NAME}")
 
     def _start(self, words: Sequence[str], home: Path, address: Address) -> ManagedProcess:
         try:
@@ -343,7 +363,8 @@ class ClusterSupervisor:
     async def _stop_processes(self) -> None:
         self.pool.close()
         # Stop the sentinels first, or they would start a failover.
-        for group in ([*self._consoles, *self.routers, *self.sentinels], self.nodes):
+        helpers = [*self._consoles, *self._archivers]
+        for group in ([*helpers, *self.routers, *self.sentinels], self.nodes):
             for process in await stop(group):
                 self.log(f"{process.address} did not stop in time and was killed")
         if self.nodes:

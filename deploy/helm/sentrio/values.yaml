@@ -77,6 +77,17 @@ console:
     requests: {cpu: 20m, memory: 96Mi}
     limits: {memory: 256Mi}
 
+# Archives all writes, so that any second can be restored.
+archive:
+  # s3://BUCKET/PREFIX. Empty: no archive.
+  url: ""
+  retention: 7d
+  # A Secret with the variables AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL and AWS_REGION.
+  existingSecret: ""
+  resources:
+    requests: {cpu: 50m, memory: 128Mi}
+    limits: {memory: 256Mi}
+
 # The pod that forms the cluster and repairs its membership, and the jobs that move slots.
 manager:
   resources:

@@ -232,12 +232,12 @@ def test_the_installer_never_sets_a_limit_below_maxmemory(
 
 def test_compose_runs_what_systemd_runs(tmp_path: Path) -> None:
     for name, words in (("units", ()), ("compose", ("--compose",))):
-        assert run(tmp_path / name, *HOSTS, "--tls", *words).exit_code == 0
+        assert run(tmp_path / name, *HOSTS, "--tls", "--archive", "/mnt/a", *words).exit_code == 0
         subprocess.run(["sh", "-n", tmp_path / name / HOSTS[0] / "install"], check=True)
     services = yaml.safe_load((tmp_path / "compose" / HOSTS[0] / "compose.yml").read_text())[
         "services"
     ]
-    assert list(services) == ["sentinel", "node-7000", "node-7001", "router", "form"]
+    assert list(services) == ["sentinel", "node-7000", "node-7001", "router", "form", "archiver"]
     for name, service in services.items():
         unit = (tmp_path / "units" / HOSTS[0] / f"systemd/sentrio-{name}.service").read_text()
         command = shlex.join(service["command"])
@@ -248,9 +248,24 @@ def test_compose_runs_what_systemd_runs(tmp_path: Path) -> None:
             assert path.startswith(tuple(mounted))
 
 
+def test_an_archiver_is_added_to_the_first_host(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "key")
+    run(tmp_path, *HOSTS)
+    assert not [name for name in read_all(tmp_path) if "archiver" in name]
+    assert run(tmp_path, "--overwrite", "--archive", "s3://a b").exit_code == 2
+    assert run(tmp_path, "--overwrite", "--archive", "s3://backups/shop").exit_code == 0
+    files = {name: text for name, text in read_all(tmp_path).items() if "archiver" in name}
+    unit = files.pop(f"{HOSTS[0]}/systemd/sentrio-archiver.service")
+    assert b"sentrio cluster backup --follow s3://backups/shop\n" in unit
+    assert b"\nAWS_ACCESS_KEY_ID=key\n" in files.pop(f"{HOSTS[0]}/archiver.env")
+    assert not files
+
+
 def test_systemd_accepts_the_units(tmp_path: Path) -> None:
     require_program("systemd-analyze")
-    run(tmp_path, *HOSTS)
+    run(tmp_path, *HOSTS, "--archive", "/mnt/a")
     units = sorted((tmp_path / HOSTS[0] / "systemd").iterdir())
     for path in units:
         path.write_text(path.read_text().replace("/opt/sentrio/current/bin/sentrio", "/bin/true"))

@@ -8,7 +8,7 @@
 | `up.log` | the supervisor's log |
 | `secret.conf` | the generated `cluster-secret`, if the cluster has a password |
 | `7000`, `sentinel-27000` ... | the folders of the nodes and sentinels, by port |
-| `router`, `console` | the folders of the router and the console |
+| `router`, `console`, `archiver` | the folders of these processes |
 | `backups` | the backups that were taken in the console |
 """
 
@@ -37,6 +37,7 @@ IGNORE_NAME: Final = ".gitignore"
 SENTINEL_PREFIX: Final = "sentinel-"
 ROUTER_HOME: Final = "router"
 CONSOLE_HOME: Final = "console"
+ARCHIVER_HOME: Final = "archiver"
 BACKUPS_NAME: Final = "backups"
 SAVED_FIELDS: Final = ("shards", "replicas", "port")
 """The plan's fields that are saved, because the data depends on them."""

@@ -52,7 +52,7 @@ class ClusterPlan:
     """The options of `sentrio up`. The first three are saved in the cluster's folder.
 
     ``metrics_port`` is 0 if the nodes serve no metrics, and ``router`` and ``console`` are 0 if
-    there is none.
+    there is none. ``archive`` is an absolute path or a URL, or empty.
     ``directives`` are words for the command line of every node, and those about routing for the
     router's. ``secret`` is the value of --password, and ``cluster_secret`` is generated at the
     start of a cluster with a password.
@@ -73,6 +73,7 @@ class ClusterPlan:
     secret: str = ""
     directives: tuple[str, ...] = ()
     cluster_secret: str = ""
+    archive: str = ""
 
     def __str__(self) -> str:
         each = "1 replica" if self.replicas == 1 else f"{self.replicas or 'no'} replicas"
@@ -231,6 +232,10 @@ class ClusterPlan:
     def console_words(self, folder: Path) -> list[str]:
         """Return the command line of the console for the cluster in ``folder``."""
         return [*PROGRAM, "console", "--playground", f"--dir={folder}", f"--port={self.console}"]
+
+    def archiver_words(self, folder: Path) -> list[str]:
+        """Return the command line of the archiver for the cluster in ``folder``."""
+        return [*PROGRAM, "cluster", "backup", f"--dir={folder}", "--follow", self.archive]
 
     def router_words(self) -> list[str]:
         """Return the command line of the router."""

@@ -15,6 +15,7 @@ uploaded in order, as :mod:`.segments`, to a folder or an object store (:mod:`.s
 
 from typing import Final
 
+S3_SCHEME: Final = "s3://"
 DEFAULT_RETENTION: Final = "7d"
 DEFAULT_MARK_PAUSE_SECONDS: Final = 0.25
 DEFAULT_FOLLOW_TIMEOUT_SECONDS: Final = 2.0

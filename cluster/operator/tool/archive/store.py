@@ -18,12 +18,12 @@ from typing import IO, Final, TypeVar
 import trio
 
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.tool.archive import S3_SCHEME
 from sentrio.cluster.operator.tool.backup.saving import FOLDER_MODE, PARTIAL_SUFFIX
 from sentrio.node.system.files import SYSTEM_FILES
 
 T = TypeVar("T")
 
-S3_SCHEME: Final = "s3://"
 PART_BYTES: Final = 8 << 20
 """How much of an object is transferred in one request."""
 MAX_PARTS: Final = 9_000  # S3 allows 10,000

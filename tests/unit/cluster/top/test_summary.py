@@ -18,6 +18,20 @@ def test_a_replica_that_is_not_in_sync_yet_is_a_problem() -> None:
     assert assess(change(survey, 7003, is_in_sync=True)).word == HEALTHY
 
 
+def test_the_archive_is_as_old_as_the_newest_report_says() -> None:
+    def find_line(survey: Survey) -> str:
+        lines = [line.plain for line in format_summary(survey, 100)]
+        return next((line for line in lines if line.startswith("archive")), "")
+
+    assert not find_line(make_cluster())
+    empty = change(make_cluster(), 7000, archive_age=-1)
+    assert "empty so far" in find_line(empty)
+    behind = change(empty, 7001, archive_age=90)
+    assert "90 s old, and behind" in find_line(behind)
+    assert assess(behind).word == HEALTHY
+    assert find_line(change(behind, 7002, archive_age=3)) == "archive    3 s old"
+
+
 def test_a_master_that_refuses_writes_is_an_outage() -> None:
     assert assess(change(make_cluster(), 7000, state="read-only", level=Severity.BAD)).word == DOWN
 

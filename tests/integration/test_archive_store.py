@@ -1,0 +1,127 @@
+"""An archive in a real object store, which is also down or slow."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+import psutil
+import pytest
+
+from sentrio.cluster.operator.tool.archive.spool import MAX_WAITING_SEGMENTS, SEGMENT_BYTES
+from sentrio.cluster.operator.tool.archive.times import format_time, read_clock
+from sentrio.testing import Cluster, ServerProcess, wait_until
+from sentrio.testing.proxy import ProxiedPort
+from tests import seaweed
+from tests.archives import Archive, stop
+from tests.backups import expect
+from tests.conftest import require_fetched
+from tests.servers import node_command
+
+pytestmark = pytest.mark.long
+
+MEGABYTE: Final = 1 << 20
+MAX_GROWTH_BYTES: Final = 80 * MEGABYTE
+
+
+@pytest.fixture(scope="module")
+def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
+    require_fetched(seaweed.fetch_program())
+    with seaweed.running_store(tmp_path_factory.mktemp("store")) as found:
+        yield found
+
+
+@pytest.fixture
+def archive(port: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Archive:
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", seaweed.ACCESS_KEY)
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", seaweed.SECRET_KEY)
+    monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{port}")
+    return Archive(f"s3://{seaweed.BUCKET}/{tmp_path.name}", tmp_path / "archiver.log")
+
+
+@pytest.fixture
+def link(port: int) -> Iterator[ProxiedPort]:
+    """The archiver's way to the store."""
+    with ProxiedPort(port) as proxied:
+        yield proxied
+
+
+def read_age(server: ServerProcess) -> int:
+    return int(server.info().get("archive_age_seconds", -1))
+
+
+def test_large_snapshots_and_the_retention(archive: Archive, node: ServerProcess) -> None:
+    value = os.urandom(10 * MEGABYTE).hex()
+    with ServerProcess(node_command(), "--rdbcompression", "no") as server:
+        server.call("SET", "large", value)
+        with archive.following(server, "--retention", "10s") as archiver:
+            archive.wait_for_mark()
+            first = archive.snapshots[0]
+            wait_until(lambda: first not in archive.snapshots, "the retention", 120, interval=0.5)
+            stop(archiver)
+    expect(archive.restore(node, format_time(archive.ranges[0][0])))
+    assert node.call("GET", "large") == value
+
+
+def test_wrong_keys_are_reported(
+    archive: Archive, node: ServerProcess, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
+    expect(archive.restore(node, "latest"), 1, f"Cannot list log in {archive.location}")
+
+
+@pytest.mark.parametrize("fault", ["hold", "refuse"])
+def test_an_outage_stalls_nothing_and_leaves_no_gap(
+    archive: Archive, link: ProxiedPort, node: ServerProcess, fault: str
+) -> None:
+    endpoint = f"http://127.0.0.1:{link.port}"
+    with Cluster.of([node_command()] * 2) as cluster:
+        router = cluster.form(2).router
+        with archive.following(cluster[0], AWS_ENDPOINT_URL=endpoint) as archiver:
+            archive.wait_for_mark()
+            process = psutil.Process(archiver.pid)
+            before = process.memory_info().rss
+            getattr(link, fault)()
+            for number in range(300):
+                router.call("SET", number % 10, f"{number:0{MEGABYTE}}")
+            written = read_clock()
+            wait_until(lambda: read_age(cluster[0]) >= 15, "the archive to fall behind", 60)
+            assert process.memory_info().rss - before < MAX_GROWTH_BYTES
+            assert all(int(each.info()["mem_clients_slaves"]) < MEGABYTE for each in cluster.nodes)
+            assert archive.ranges[-1][1] < written
+            link.heal()
+            archive.wait_for_mark()
+            wait_until(lambda: read_age(cluster[0]) < 15, "the archive to catch up")
+    assert len(archive.snapshots) == 2
+    expect(archive.restore(node, format_time(written + 4000)))
+    assert [int(node.call("GET", key)[-3:]) for key in range(10)] == list(range(290, 300))
+
+
+def test_a_long_outage_leaves_a_gap(
+    archive: Archive, link: ProxiedPort, node: ServerProcess
+) -> None:
+    endpoint = f"http://127.0.0.1:{link.port}"
+    value = "x" * SEGMENT_BYTES
+    with (
+        ServerProcess(node_command()) as server,
+        archive.following(server, AWS_ENDPOINT_URL=endpoint) as archiver,
+    ):
+        archive.wait_for_mark()
+        process = psutil.Process(archiver.pid)
+        before = process.memory_info().rss
+        link.refuse()
+        for _ in range(MAX_WAITING_SEGMENTS + 10):
+            server.call("SET", "key", value)
+            # The archiver must keep up, or the master would drop it before its spool is full.
+            wait_until(lambda: int(server.info()["mem_total_replication_buffers"]) < 50 * MEGABYTE)
+        lost = read_clock()
+        wait_until(lambda: "Discarding" in archive.log.read_text(), "a full spool", 60)
+        assert process.memory_info().rss - before < MAX_GROWTH_BYTES
+        server.call("SET", "key", "last")
+        link.heal()
+        time = archive.wait_for_mark()
+    expect(archive.restore(node, format_time(lost)), 4, "does not cover")
+    expect(archive.restore(node, time))
+    assert node.call("GET", "key") == "last"
