@@ -231,11 +231,11 @@ def test_an_archiver_is_no_replica(server: ServerProcess, archive: Archive) -> N
         archive.wait_for_mark()
         assert client("WAIT", 1, 300) == 0
         assert server.info()["connected_slaves"] == "0"
-        assert client("ROLE")[2] == []
+        assert server.call("ROLE")[2] == []
         wait_until(lambda: int(server.info().get("archive_age_seconds", -1)) >= 0, "its report")
         server.call("CONFIG", "SET", "min-replicas-to-write", 1)
-        assert b"NOREPLICAS" in client("SET", "key", 2).text
-        assert b"requires connected replicas" in client("FAILOVER").text
+        assert "NOREPLICAS" in repr(client("SET", "key", 2))
+        assert "requires connected replicas" in repr(client("FAILOVER"))
 
 
 def test_a_restart_continues_and_leaves_a_gap(

@@ -17,6 +17,6 @@ from typing import Final
 
 S3_SCHEME: Final = "s3://"
 DEFAULT_RETENTION: Final = "7d"
-DEFAULT_MARK_PAUSE_SECONDS: Final = 0.25
+DEFAULT_MARK_PAUSE_SECONDS: Final = 1.0
 DEFAULT_FOLLOW_TIMEOUT_SECONDS: Final = 2.0
 """The archive has a gap for as long as the archiver waits for a master that hangs."""

@@ -8,7 +8,7 @@ that no failover can roll the offsets back.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import trio
 
@@ -22,6 +22,11 @@ from sentrio.node.client.codec import Reply, Request, raise_if_error
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import parse_view
 from sentrio.node.protocol.slots import ALL_SLOTS
+
+MIN_PAUSE_LIMIT_SECONDS: Final = 0.25
+"""A pause may last this long, or twice as long as the previous one. A brief obstacle thus holds up
+writes only briefly, and a large or busy cluster still gets marks.
+"""
 
 
 class ShardPosition(NamedTuple):
@@ -40,6 +45,7 @@ class Marker:
         self.next_pause_at = trio.current_time()
         self._pool = pool
         self._max_pause = max_pause
+        self._paused_seconds = 0.0
         self._previous: list[ShardPosition] = []
 
     async def read(self, masters: Sequence[Master]) -> tuple[int, list[ShardPosition]]:
@@ -64,10 +70,12 @@ class Marker:
         async def ask_all() -> tuple[list[list[Reply]], int]:
             return await gather(self._ask, masters), read_clock()
 
-        pause = WritePause(self._pool, masters, self._max_pause)
+        limit = max(MIN_PAUSE_LIMIT_SECONDS, 2 * self._paused_seconds)
+        pause = WritePause(self._pool, masters, min(limit, self._max_pause))
         try:
             replies, time = await pause.run(ask_all)
         finally:
+            self._paused_seconds = pause.seconds
             self.next_pause_at = trio.current_time() + COOLDOWN_FACTOR * pause.seconds
         return time, _parse(masters, replies)
 

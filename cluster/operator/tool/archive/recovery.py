@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import hashlib
 import io
 import json
@@ -163,6 +164,7 @@ async def _rebuild_shard(
     result = folder / SHARD_NAME.format(number)
     with result.open("wb") as file:
         keys = await replay_track(snapshot, stream, file, track.databases, modules)
+    gc.collect()  # The server of the replay has reference cycles, and a whole shard.
     snapshot.unlink()
     stream.unlink()
     slots, importing = parse_slots(shard.slots), parse_slots(shard.importing)

@@ -65,7 +65,6 @@ async def replay_track(
             "them with --loadmodule."
         ) from None
     finally:
-        keyspace.flush(keyspace.databases)
         server.hub.close()
 
 
