@@ -25,12 +25,14 @@ class Archive:
     def __init__(self, location: str | Path, log: Path) -> None:
         self.location = str(location)
         self.log = log
+        self._is_cluster = False
 
     @contextmanager
     def following(
         self, server: ServerProcess, *options: str, **variables: str
     ) -> Iterator[subprocess.Popen[bytes]]:
         """Run an archiver with further environment variables, and kill it at the end."""
+        self._is_cluster = server.info()["cluster_enabled"] == "1"
         words = [server.endpoint, "--follow", self.location, *list_login_options(server), *PAUSE]
         with (
             self.log.open("ab") as log,
@@ -66,10 +68,14 @@ class Archive:
         return Listing(self.list_names(LOG_FOLDER)).list_ranges()
 
     def wait_for_mark(self) -> str:
-        """Return the time of a stored mark that is later than the call."""
-        now = read_clock()
-        wait_until(lambda: any(end > now for _, end in self.ranges), "a mark", 90, interval=0.1)
-        return format_time(self.ranges[-1][1])
+        """Return the time of a stored mark that has all writes before the call."""
+        time = self._wait_for_later_mark(read_clock())
+        # A single server is not paused, so its mark is dated a moment after its offset was read.
+        return format_time(time if self._is_cluster else self._wait_for_later_mark(time))
+
+    def _wait_for_later_mark(self, time: int) -> int:
+        wait_until(lambda: any(end > time for _, end in self.ranges), "a mark", 90, interval=0.1)
+        return self.ranges[-1][1]
 
     def restore(self, server: ServerProcess, time: str, *options: str) -> Outcome:
         """Run `restore --to`. Its messages are in the outcome's ``stderr``."""

@@ -262,6 +262,7 @@ def test_a_restart_continues_and_leaves_a_gap(
     assert node.call("LRANGE", "list", 0, -1) == ["1", "2", "3"]
 
 
+@pytest.mark.long
 def test_a_master_that_has_lost_its_data_gets_a_new_snapshot(
     server: ServerProcess, archive: Archive, node: ServerProcess
 ) -> None:
@@ -278,6 +279,7 @@ def test_a_master_that_has_lost_its_data_gets_a_new_snapshot(
         assert node.call("KEYS", "*") == keys
 
 
+@pytest.mark.long
 def test_a_stopped_archiver_is_dropped_at_the_output_limit(
     server: ServerProcess, archive: Archive, node: ServerProcess
 ) -> None:
@@ -314,7 +316,6 @@ def test_damage_is_refused(server: ServerProcess, archive: Archive, node: Server
     with archive.following(server):
         archive.wait_for_mark()
         server.call("SET", "balance", "1000.00")
-        archive.wait_for_mark()
         time = archive.wait_for_mark()
     expect(run_tool("restore", "--verify", archive.location, "--to", time, "--json"))
     expect(run_tool("restore", "--verify", archive.location, "--json"), 4, "--to")
@@ -326,7 +327,7 @@ def test_damage_is_refused(server: ServerProcess, archive: Archive, node: Server
         expect(archive.restore(node, time), 4, path.name)
         path.write_bytes(intact)
     segment.unlink()
-    expect(archive.restore(node, time), 4)
+    expect(archive.restore(node, time), 4, "does not cover")
     assert node.call("DBSIZE") == 0
 
 
@@ -339,6 +340,7 @@ def test_the_retention_deletes_only_what_no_recent_time_needs(
         first = archive.snapshots[0]
         server.call("INCR", "counter")
         wait_until(lambda: first not in archive.snapshots, "the retention", timeout=90)
+        archive.wait_for_mark()
         stop(archiver)
     for time in archive.ranges[0][0], archive.ranges[-1][1]:
         expect(archive.restore(node, format_time(time), "--flush"))
