@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import os
 import subprocess
 from collections.abc import Iterator
@@ -10,7 +11,12 @@ from pathlib import Path
 
 import trio
 
-from sentrio.cluster.operator.tool.archive.segments import LOG_FOLDER, SNAPSHOT_FOLDER, Listing
+from sentrio.cluster.operator.tool.archive.segments import (
+    LOG_FOLDER,
+    SNAPSHOT_FOLDER,
+    Listing,
+    decode_index,
+)
 from sentrio.cluster.operator.tool.archive.store import open_store
 from sentrio.cluster.operator.tool.archive.times import format_time, read_clock
 from sentrio.testing import ServerProcess, scale_timeout, wait_until
@@ -55,7 +61,7 @@ class Archive:
 
     def list_names(self, folder: str) -> list[str]:
         """Return the names of the objects in a folder of the archive, in order."""
-        return sorted(trio.run(open_store(self.location).list_names, folder))
+        return sorted(trio.run(open_store(self.location).scan, folder, list))
 
     @property
     def snapshots(self) -> list[str]:
@@ -67,6 +73,17 @@ class Archive:
         """The periods that it covers, in Unix milliseconds."""
         return Listing(self.list_names(LOG_FOLDER)).list_ranges()
 
+    @property
+    def marks(self) -> list[int]:
+        """The times of its marks, in Unix milliseconds."""
+        store = open_store(self.location)
+        times: list[int] = []
+        for segment in Listing(self.list_names(LOG_FOLDER)).restorable:
+            content = io.BytesIO()
+            trio.run(store.get, str(segment), content)
+            times += [mark.time for mark in decode_index(content.getvalue()).marks]
+        return times
+
     def wait_for_mark(self) -> str:
         """Return the time of a stored mark that has all writes before the call."""
         time = self._wait_for_later_mark(read_clock())
@@ -76,6 +93,10 @@ class Archive:
     def _wait_for_later_mark(self, time: int) -> int:
         wait_until(lambda: any(end > time for _, end in self.ranges), "a mark", 90, interval=0.1)
         return self.ranges[-1][1]
+
+    def wait_for_message(self, text: str) -> None:
+        """Wait until an archiver has written a text."""
+        wait_until(lambda: text in self.log.read_text(), repr(text), 90, interval=0.1)
 
     def restore(self, server: ServerProcess, time: str, *options: str) -> Outcome:
         """Run `restore --to`. Its messages are in the outcome's ``stderr``."""

@@ -2,19 +2,34 @@
 
 from __future__ import annotations
 
+import shutil
 import signal
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Final
 
 import pytest
+import trio
 
 from sentrio.cluster.machine.transactions import messages
-from sentrio.cluster.operator.tool.archive.segments import MAX_MARK_DISTANCE_MS, decode_index
+from sentrio.cluster.operator.deployment.errors import find_failure
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.tool.archive.following import Follower
+from sentrio.cluster.operator.tool.archive.marking import Marker
+from sentrio.cluster.operator.tool.archive.segments import MAX_MARK_DISTANCE_MS, SegmentName
+from sentrio.cluster.operator.tool.archive.spool import Spool
 from sentrio.cluster.operator.tool.archive.times import format_time, read_clock
+from sentrio.cluster.operator.tool.backup.attempts import Unavailable
+from sentrio.cluster.operator.tool.backup.saving import PARTIAL_SUFFIX
+from sentrio.cluster.operator.tool.backup.servers import Servers
+from sentrio.node.client.address import Address
+from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import key_slot
-from sentrio.testing import Cluster, Sentinels, ServerProcess, wait_until
+from sentrio.node.system.network import SystemNetwork
+from sentrio.testing import Cluster, Sentinels, ServerProcess, scale_timeout, wait_until
 from tests.archives import Archive, stop
 from tests.backups import expect
 from tests.clusters import run_tool
@@ -178,14 +193,9 @@ def test_a_mark_waits_for_a_prepared_transaction(
         with archive.following(deciding):
             wait_until(is_awaited, "the archiver's lock", timeout=90)
             archive.wait_for_mark()
-    first = min(time for time in list_marks(archive) if time > began)
+    first = min(time for time in archive.marks if time > began)
     expect(archive.restore(node, format_time(first)))
     assert node.call("MGET", FIRST, SECOND) == ["paid", "paid"]
-
-
-def list_marks(archive: Archive) -> list[int]:
-    segments = [path for path in Path(archive.location, "log").iterdir() if not path.suffix]
-    return [mark.time for path in segments for mark in decode_index(path.read_bytes()).marks]
 
 
 def test_a_write_that_a_failover_rolls_back_is_never_restored(
@@ -217,11 +227,121 @@ def test_a_write_that_a_failover_rolls_back_is_never_restored(
         group.master.call("SET", "after", 1)
         archive.wait_for_mark()
     assert len(archive.snapshots) == 1
-    for time in list_marks(archive):
+    for time in archive.marks:
         expect(archive.restore(node, format_time(time), "--flush"))
         assert not node.call("EXISTS", "rolled-back")
     expect(archive.restore(node, "latest", "--flush"))
     assert sorted(node.call("KEYS", "*")) == ["after", "key"]
+
+
+def test_a_deposed_master_gets_no_mark(sentrio_sentinels: Sentinels) -> None:
+    """Only the archiver reaches it. Its offset stays the same, while its successor takes writes."""
+    group = sentrio_sentinels
+    master, replicas = group.master, list(group.replicas)
+    master.call("CONFIG", "SET", "repl-ping-replica-period", 3600)
+
+    async def mark() -> None:
+        pool = NodePool(SystemNetwork(), Address(*master.address), Credentials(), scale_timeout(3))
+        with closing(pool), ExitStack() as faults:
+            masters = await (await Servers.connect(pool)).find_masters()
+            marker = Marker(pool, 1.0)
+            await marker.read(masters)
+            faults.enter_context(master.cut_off(*group.sentinels, *replicas))
+            wait_until(
+                lambda: any(each.info()["role"] == "master" for each in replicas), timeout=60
+            )
+            with pytest.raises((ExceptionGroup, ErrorReply, Unreachable, Unavailable)) as raised:
+                await marker.read(masters)
+            assert isinstance(find_failure(raised.value), ErrorReply | Unreachable | Unavailable)
+
+    trio.run(mark)
+
+
+def test_another_cluster_is_refused_and_recovers_from_the_archive(
+    archive: Archive, tmp_path: Path
+) -> None:
+    with Cluster.of([node_command()]) as lost, archive.following(lost.form(1)[0]) as archiver:
+        lost[0].call("SET", "key", "kept")
+        archive.wait_for_mark()
+        stop(archiver)
+    names = archive.list_names("log"), archive.snapshots
+    with Cluster.of([node_command()]) as cluster:
+        new = cluster.form(1)[0]
+        with archive.following(new, "--retention", "1s"):
+            archive.wait_for_message("is the archive of other servers")
+            wait_until(lambda: new.info().get("archive_age_seconds") == "-1", "its report")
+            expect(archive.restore(new, "latest"))
+        assert (archive.list_names("log"), archive.snapshots) == names
+        successor = Archive(tmp_path / "successor", archive.log)
+        with successor.following(new):
+            time = successor.wait_for_mark()
+        expect(successor.restore(new, time, "--flush"))
+        assert new.call("GET", "key") == "kept"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("folder", ["log", "snapshots"])
+def test_a_lost_object_is_noticed(server: ServerProcess, archive: Archive, folder: str) -> None:
+    with archive.following(server, "--retention", "4s") as archiver:
+        archive.wait_for_mark()
+
+        def is_noticed() -> bool:
+            names = [name for name in archive.list_names(folder) if PARTIAL_SUFFIX not in name]
+            if "has disappeared" in archive.log.read_text():
+                return True
+            # Again and again, because a renewal may replace the track before the next listing.
+            for name in names:
+                Path(archive.location, name).unlink(missing_ok=True)
+            return False
+
+        wait_until(is_noticed, "the warning", 90, interval=0.1)
+        archive.wait_for_mark()
+        stop(archiver)
+    expect(run_tool("restore", "--verify", archive.location, "--to", "latest", "--json"))
+
+
+def test_a_second_archiver_is_noticed(server: ServerProcess, archive: Archive) -> None:
+    with archive.following(server, "--retention", "4s"):
+        archive.wait_for_mark()
+        assert "Another archiver" not in archive.log.read_text()
+        Path(archive.location, str(SegmentName(10**6, "ff", 10**6, 0, 0))).touch()
+        archive.wait_for_message("Another archiver")
+
+
+def test_snapshots_take_turns_and_leave_a_reserve(
+    server: ServerProcess, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def follow() -> None:
+        uploads, may_finish = [], trio.Event()
+
+        async def upload(name: str, _: object) -> None:
+            uploads.append(name)
+            await may_finish.wait()
+
+        async def until(condition: Callable[[], object]) -> None:
+            with trio.fail_after(scale_timeout(30)):
+                while not condition():  # noqa: ASYNC110
+                    await trio.sleep(0.01)
+
+        pool = NodePool(SystemNetwork(), Address(*server.address), Credentials(), scale_timeout(9))
+        with closing(pool), closing(Spool(1, [], [])) as spool:
+            master, turn = (await Servers.connect(pool)).entry, trio.Lock()
+            *followers, last = (Follower(pool, master, spool, upload, turn) for _ in range(3))
+            async with trio.open_nursery() as nursery:
+                for follower in followers:
+                    nursery.start_soon(follower.run, list)
+                await until(lambda: uploads and turn.statistics().tasks_waiting)
+                assert server.info()["sync_full"] == "1"
+                may_finish.set()
+                await until(lambda: all(each.usable_track for each in followers))
+                nursery.cancel_scope.cancel()
+            monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(total=100, free=9))
+            with pytest.raises(Unavailable, match="no room"):
+                await last.run(list)
+            assert last.lacks_snapshot
+            assert server.info()["sync_full"] == "2"
+
+    trio.run(follow)
 
 
 def test_an_archiver_is_no_replica(server: ServerProcess, archive: Archive) -> None:

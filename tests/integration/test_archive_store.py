@@ -91,11 +91,15 @@ def test_an_outage_stalls_nothing_and_leaves_no_gap(
             assert process.memory_info().rss - before < MAX_GROWTH_BYTES
             assert all(int(each.info()["mem_clients_slaves"]) < MEGABYTE for each in cluster.nodes)
             assert archive.ranges[-1][1] < written
+            healed = read_clock()
             link.heal()
             archive.wait_for_mark()
             wait_until(lambda: read_age(cluster[0]) < 15, "the archive to catch up")
     assert len(archive.snapshots) == 2
-    expect(archive.restore(node, format_time(written + 4000)))
+    # Any fixed time could be in a gap, since a slow machine misses marks.
+    time = min(time for time in archive.marks if time > written)
+    assert time < healed
+    expect(archive.restore(node, format_time(time)))
     assert [int(node.call("GET", key)[-3:]) for key in range(10)] == list(range(290, 300))
 
 

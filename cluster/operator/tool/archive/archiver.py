@@ -6,6 +6,7 @@ import io
 import math
 import signal
 import tempfile
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
@@ -17,16 +18,17 @@ import trio
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.deployment.errors import (
     EXPECTED_ERRORS,
+    Failed,
     Refused,
     find_failure,
 )
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.archive.following import Follower
+from sentrio.cluster.operator.tool.archive.inventory import Inventory, is_expired
 from sentrio.cluster.operator.tool.archive.marking import Marker
 from sentrio.cluster.operator.tool.archive.segments import (
     LOG_FOLDER,
     SNAPSHOT_FOLDER,
-    Listing,
     Mark,
     ShardMark,
     Track,
@@ -54,7 +56,28 @@ MIN_TRACK_BYTES: Final = 256 << 20
 """A longer stream is replaced by a new snapshot once it is twice as large as its own."""
 MAX_PRUNE_INTERVAL_SECONDS: Final = 3600
 WARNING_INTERVAL_SECONDS: Final = 60  # between two of the same kind
-RESTART_SECONDS: Final = 10  # after the spool has failed, because a new start forks all masters
+RESTART_SECONDS: Final = 10  # at first, because a new start may fork all masters
+SNAPSHOT_RETRY_SECONDS: Final = 1  # at first
+MAX_HOLDOFF_SECONDS: Final = 600
+
+
+class CannotContinue(Failed):
+    """The archive cannot take what the archiver is collecting. It has to start again."""
+
+
+class Holdoff:
+    """The time of the next attempt. The delay doubles with each failure, until they have ceased."""
+
+    def __init__(self, first_seconds: float) -> None:
+        self.until = -math.inf
+        self._first_seconds = self._seconds = first_seconds
+
+    def note_failure(self, now: float) -> None:
+        """Move ``until``. Both are seconds on the same clock."""
+        if now - self.until > 2 * MAX_HOLDOFF_SECONDS:
+            self._seconds = self._first_seconds
+        self.until = now + self._seconds
+        self._seconds = min(2 * self._seconds, MAX_HOLDOFF_SECONDS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,13 +127,20 @@ class Archiver:
         self._request = request
         self._display = display
         self._masters: list[Master] = []
+        self._nodes: list[str] = []  # the IDs of the cluster that has these masters
         self._followers: list[Follower] = []  # oldest first
+        self._turn = trio.Lock()
+        # By master, and by whether its follower may resume.
+        self._holdoffs: dict[tuple[tuple[Address, str], bool], Holdoff] = defaultdict(
+            lambda: Holdoff(SNAPSHOT_RETRY_SECONDS)
+        )
         self._needs_survey = trio.Event()
         self._is_current = False  # marks have been stored since the last warning
         self._warned_at: dict[str, float] = {}
 
     async def run(self) -> None:
         """Archive until cancelled."""
+        holdoff = Holdoff(RESTART_SECONDS)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._survey)
             while True:
@@ -118,24 +148,31 @@ class Archiver:
                     await self._archive()
                 except Exception as raised:
                     error = find_failure(raised)
-                    if not isinstance(error, SpoolFull | OSError):
+                    if isinstance(error, CannotContinue):
+                        self._warn("archive", str(error))
+                    elif isinstance(error, SpoolFull | OSError):
+                        self._warn(
+                            "spool",
+                            "Discarding what is not stored yet, so the archive will have a gap. "
+                            f"The spool in {tempfile.gettempdir()} (TMPDIR) has failed: {error}",
+                        )
+                    else:
                         raise
-                    self._warn(
-                        "spool",
-                        f"Discarding what is not stored yet, so the archive will have a gap. The "
-                        f"spool in {tempfile.gettempdir()} (TMPDIR) has failed: {error}",
-                    )
-                await trio.sleep(RESTART_SECONDS)
+                holdoff.note_failure(trio.current_time())
+                await trio.sleep_until(holdoff.until)
 
     async def _archive(self) -> None:
+        while not self._masters:  # noqa: ASYNC110
+            await trio.sleep(RETRY_SECONDS)
         uploads = trio.CancelScope(shield=True)  # They continue briefly after all else has ended.
         with closing(await self._insist(self._open_spool)) as spool:
+            spool.nodes = self._nodes
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._supervise, spool, nursery)
                 nursery.start_soon(self._mark, spool)
                 nursery.start_soon(self._upload, spool, uploads)
                 try:
-                    await self._prune()
+                    await self._prune(spool)
                 finally:
                     uploads.deadline = trio.current_time() + STOP_TIMEOUT_SECONDS
 
@@ -143,25 +180,43 @@ class Archiver:
 
     async def _open_spool(self) -> Spool:
         """Return a spool that continues the archive's last segment, and its tracks if possible."""
-        listing = await self._list()
-        self.archived = max((each.last for each in listing.restorable), default=0)
-        if not listing.segments:
+        inventory, snapshots = await self._list()
+        newest = max(inventory.ends.values(), default=None)
+        if newest is None:
+            self.archived = 0
             return Spool(1, [], [])
-        newest = listing.segments[-1]
         content = io.BytesIO()
         await self._store.get(str(newest), content)
         try:
             index = decode_index(content.getvalue())
-            listing.list_lineage(newest, index, newest.base)
         except ValueError as error:
-            self._warn("damage", f"Taking new snapshots. {newest} cannot be continued: {error}")
+            fault = f"{newest} cannot be continued: {error}"
+        else:
+            self._check_identity(index.nodes)
+            lineage = [*index.ancestors, (newest.run, newest.sequence)]
+            missing = inventory.find_missing(newest.base, lineage)
+            fault = f"{missing} is missing" if missing else ""
+        self.archived = inventory.find_newest_time()
+        if fault:
+            self._warn("damage", f"Taking new snapshots. {fault}")
             return Spool(newest.sequence + 1, [], [])
-        tracks = [track for track in index.tracks if track.sha256 and track.name in listing.names]
-        return Spool(newest.sequence + 1, [*index.ancestors, (newest.run, newest.sequence)], tracks)
+        tracks = [track for track in index.tracks if track.sha256 and track.name in snapshots]
+        return Spool(newest.sequence + 1, lineage, tracks)
 
-    async def _list(self) -> Listing:
-        segments = await self._store.list_names(LOG_FOLDER)
-        return Listing(segments + await self._store.list_names(SNAPSHOT_FOLDER))
+    def _check_identity(self, nodes: list[str]) -> None:
+        """Raise CannotContinue unless the servers are those whose IDs the archive has."""
+        if nodes != self._nodes and set(nodes).isdisjoint(self._nodes):
+            self.archived = 0
+            self._needs_survey.set()
+            raise CannotContinue(
+                f"Not archiving: {self._store.location} is the archive of other servers. It can "
+                "still be restored. Give these servers another destination, or move it away."
+            )
+
+    async def _list(self) -> tuple[Inventory, set[str]]:
+        """Return the segments, and the names of the snapshots."""
+        inventory = await self._store.scan(LOG_FOLDER, Inventory)
+        return inventory, await self._store.scan(SNAPSHOT_FOLDER, set)
 
     async def _upload(self, spool: Spool, scope: trio.CancelScope) -> None:
         """Store segments. Once ``scope`` has a deadline, store the last marks and return."""
@@ -201,15 +256,46 @@ class Archiver:
                 self._warn("store", str(error))
             await trio.sleep(STORE_RETRY_SECONDS)
 
-    async def _prune(self) -> None:
+    async def _prune(self, spool: Spool) -> None:
+        """Check from time to time that the store has what the tracks need, and delete the old."""
         retention = self._request.retention
+        pruned = 0
+        # A killed predecessor's last upload may have the same sequence as this run's first.
+        foreign = spool.first_sequence
         while True:
             with self._tolerate("retention"):
-                expired = (await self._list()).list_expired(read_clock() - round(retention * 1000))
-                # Segments go first, so that the archive never offers a time without its snapshots.
-                for folder in (LOG_FOLDER, SNAPSHOT_FOLDER):
-                    await self._store.delete([name for name in expired if name.startswith(folder)])
+                inventory = await self._audit(spool)
+                ends = [end.sequence for run, end in inventory.ends.items() if run != spool.run]
+                if max(ends, default=0) > foreign:
+                    foreign = max(ends)
+                    self._warn(
+                        "rival",
+                        f"Another archiver has written to {self._store.location}. Stop it, or "
+                        "give it a destination of its own.",
+                    )
+                floor = inventory.find_floor(read_clock() - round(retention * 1000))
+                if floor != pruned:
+                    # Segments go first, so that no time is offered without its snapshots.
+                    for folder in (LOG_FOLDER, SNAPSHOT_FOLDER):
+                        await self._store.delete(folder, partial(is_expired, floor))
+                    pruned = floor
             await trio.sleep(min(retention / 4, MAX_PRUNE_INTERVAL_SECONDS))
+
+    async def _audit(self, spool: Spool) -> Inventory:
+        """List the store. Raises CannotContinue if it has lost part of a current track."""
+        # A listing need not have what is stored after it has begun.
+        tracks, lineage = [track for track in spool.tracks if track.sha256], spool.stored_lineage
+        inventory, snapshots = await self._list()
+        for track in tracks:
+            is_stored = track.name in snapshots
+            missing = inventory.find_missing(track.sequence, lineage) if is_stored else track.name
+            if missing:
+                raise CannotContinue(
+                    f"Starting again, because {missing} has disappeared from "
+                    f"{self._store.location}. The times that need it cannot be restored. Let "
+                    "nothing but the archiver delete objects there."
+                )
+        return inventory
 
     # The servers.
 
@@ -218,12 +304,24 @@ class Archiver:
         while True:
             self._needs_survey = trio.Event()
             with self._tolerate("servers"):
-                self._masters = await self._servers.find_masters()
+                masters = await self._servers.find_masters()
+                # A node that has lost its files is briefly a cluster of its own, without slots.
+                if any(master.slots for master in masters):
+                    self._masters = masters
+                    self._nodes = sorted(self._servers.ids) if self._servers.is_cluster else []
+                elif not self._masters:
+                    raise Unavailable(f"The cluster of {self._pool.entry} has no slots yet")
             with trio.move_on_after(STORE_RETRY_SECONDS):
                 await gather(self._report, self._servers.reachable)
             await trio.sleep(RETRY_SECONDS)
             with trio.move_on_after(SURVEY_INTERVAL_SECONDS):
                 await self._needs_survey.wait()
+
+    def _adopt_masters(self, spool: Spool) -> list[Master]:
+        """Return the masters, and record their cluster's IDs. Raises CannotContinue."""
+        self._check_identity(spool.nodes)
+        spool.nodes = self._nodes
+        return self._masters
 
     async def _report(self, address: Address) -> None:
         age = max(0, read_clock() - self.archived) if self.archived else -1
@@ -236,7 +334,7 @@ class Archiver:
         Masters without slots are followed too, because they cannot fork while they import.
         """
         while True:
-            masters = {_identify(master): master for master in self._masters}
+            masters = {_identify(master): master for master in self._adopt_masters(spool)}
             for follower in self._followers:
                 if _identify(follower.master) not in masters:
                     follower.scope.cancel()
@@ -245,9 +343,9 @@ class Archiver:
                 followed = [_identify(follower.master) for follower in self._followers]
                 for key in masters.keys() - followed:
                     self._start_follower(spool, nursery, masters[key], may_resume=True)
-                due = [each.master for each in self._followers if self._is_due(each.track)]
-                if due and len(self._followers) == len(masters):
-                    self._start_follower(spool, nursery, due[0], may_resume=False)
+                for each in [each for each in self._followers if self._is_due(each.track)]:
+                    if len(self._followers) == len(masters) == len(set(followed)):
+                        self._start_follower(spool, nursery, each.master, may_resume=False)
             await trio.sleep(RETRY_SECONDS)
 
     def _is_due(self, track: Track | None) -> bool:
@@ -261,17 +359,22 @@ class Archiver:
     def _start_follower(
         self, spool: Spool, nursery: trio.Nursery, master: Master, *, may_resume: bool
     ) -> None:
-        follower = Follower(self._pool, master, spool, self._put)
+        """Start a follower, unless the last one of its kind has just failed to take a snapshot."""
+        holdoff = self._holdoffs[_identify(master), may_resume]
+        if trio.current_time() < holdoff.until:
+            return
+        # A renewal must not hold up a shard that has no track, and so prolong a gap.
+        turn = self._turn if may_resume else trio.Lock()
+        follower = Follower(self._pool, master, spool, self._put, turn)
 
         async def run() -> None:
             try:
                 with self._tolerate(f"stream of {master.name}"):
                     await follower.run(lambda: self._list_unfollowed(spool) if may_resume else [])
-                if follower.track is not None and not follower.track.sha256:
-                    spool.end_track(follower.track)
-                    await trio.sleep(
-                        STORE_RETRY_SECONDS
-                    )  # The next attempt forks the master again.
+                if follower.lacks_snapshot:
+                    holdoff.note_failure(trio.current_time())  # Each attempt forks the master.
+                    if follower.track is not None:
+                        spool.end_track(follower.track)
             finally:
                 self._followers.remove(follower)
 
@@ -291,13 +394,13 @@ class Archiver:
             with self._tolerate("marks"):
                 if await self._add_mark(spool, marker):
                     delay = (1000 - (read_clock() + MARK_LEAD_MS) % 1000) / 1000
-            await trio.sleep_until(max(trio.current_time() + delay, marker.next_pause_at))
+            await trio.sleep(delay)
 
     async def _add_mark(self, spool: Spool, marker: Marker) -> bool:
         """Add a mark. Return False if a master with keys has no usable track yet."""
         newest = {_identify(each.master): each for each in self._followers if each.usable_track}
-        masters = [master for master in self._masters if master.slots | master.importing]
-        if not masters or any(_identify(master) not in newest for master in masters):
+        masters = [each for each in self._adopt_masters(spool) if each.slots | each.importing]
+        if any(_identify(master) not in newest for master in masters):
             return False
         time, positions = await marker.read(masters)
         shards = []
@@ -330,7 +433,7 @@ class Archiver:
             yield
         except Exception as raised:
             error = find_failure(raised)
-            if isinstance(error, SpoolFull) or not isinstance(
+            if isinstance(error, SpoolFull | CannotContinue) or not isinstance(
                 error, (*EXPECTED_ERRORS, ErrorReply)
             ):
                 raise

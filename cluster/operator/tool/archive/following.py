@@ -12,7 +12,7 @@ import trio
 
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.archive.segments import Track
-from sentrio.cluster.operator.tool.archive.spool import Spool
+from sentrio.cluster.operator.tool.archive.spool import Spool, has_room
 from sentrio.cluster.operator.tool.backup.attempts import Unavailable
 from sentrio.cluster.operator.tool.backup.servers import Master
 from sentrio.cluster.operator.tool.backup.snapshot import MAX_SILENCE_SECONDS, Snapshot
@@ -28,17 +28,20 @@ def find_resumption(track: Track, info: Mapping[str, str]) -> int | None:
     After a failover, that is before any writes that the new master does not have.
     """
     if track.history == info["master_replid"]:
-        return track.end
-    if track.history == info["master_replid2"]:
+        offset = track.end
+    elif track.history == info["master_replid2"]:
         offset = min(track.end, int(info["second_repl_offset"]) - 1)
-        return offset if offset >= track.marked else None
-    return None
+    else:
+        return None
+    backlog_start = int(info["repl_backlog_first_byte_offset"]) - 1
+    return offset if offset >= max(track.marked, backlog_start) else None
 
 
 class Follower:
     """One connection to a master. ``track`` is set as soon as it has been chosen.
 
-    ``upload`` stores a file under a name, however long that takes.
+    ``upload`` stores a file under a name, however long that takes. Followers with the same ``turn``
+    take their snapshots one at a time, so that TMPDIR needs room for only one.
     """
 
     def __init__(
@@ -47,6 +50,7 @@ class Follower:
         master: Master,
         spool: Spool,
         upload: Callable[[str, IO[bytes]], Awaitable[None]],
+        turn: trio.Lock,
     ) -> None:
         self.master = master
         self.track: Track | None = None
@@ -55,6 +59,9 @@ class Follower:
         self._connection = self._snapshot.connection
         self._spool = spool
         self._upload = upload
+        self._turn = turn
+        self._has_turn = False
+        self._needs_snapshot = False
         self._is_streaming = False
         self._is_wanted = trio.Event()  # more of the stream is needed at once
         self._has_changed = trio.Event()  # more has arrived, or the connection has ended
@@ -63,6 +70,11 @@ class Follower:
     def usable_track(self) -> Track | None:
         """The track, if marks may refer to it: its snapshot is stored, and its stream arrives."""
         return self.track if self._is_streaming and self.track and self.track.sha256 else None
+
+    @property
+    def lacks_snapshot(self) -> bool:
+        """Whether it has set out to take a snapshot that the store does not have."""
+        return self._needs_snapshot and not (self.track and self.track.sha256)
 
     async def run(self, list_unfollowed: Callable[[], Sequence[Track]]) -> None:
         """Continue one of the unfollowed tracks, or begin a new one, until ``scope`` is cancelled.
@@ -73,6 +85,7 @@ class Follower:
             with self.scope, closing(self._snapshot):
                 await self._follow(list_unfollowed)
         finally:
+            self._end_turn()
             self._is_streaming = False
             self._has_changed.set()
 
@@ -99,11 +112,17 @@ class Follower:
             is_heir = self.master.slots or track.history == info["master_replid"]
             if is_heir and (resumption := find_resumption(track, info)) is not None:
                 self.track, history, offset = track, track.history, resumption
+        if self.track is None:
+            await self._turn.acquire()
+            self._has_turn = self._needs_snapshot = True
+            self._check_room()
         reply = await self._snapshot.psync(history, offset + 1)
         if self.track and reply[0] == "+CONTINUE":
             self.track.history, self.track.end = reply[1], offset
             await self._stream(self.track)
         else:
+            # If a partial resync was refused, the master has forked, and cannot wait for its turn.
+            self._needs_snapshot = True
             count = max(map(int, databases[1::2]))
             self.track = self._spool.begin_track(reply[1], int(reply[2]), count)
             await self._copy_all(self.track)
@@ -114,6 +133,7 @@ class Follower:
         with tempfile.TemporaryFile() as file:
             digest = hashlib.sha256()
             while data := await self._snapshot.read():
+                self._check_room()
                 digest.update(data)
                 track.size += await trio.to_thread.run_sync(file.write, data)
             file.flush()
@@ -122,6 +142,19 @@ class Follower:
                 await self._upload(track.name, file)
                 track.sha256 = digest.hexdigest()
                 file.close()
+                self._end_turn()
+
+    def _check_room(self) -> None:
+        if not has_room():
+            raise Unavailable(
+                f"{tempfile.gettempdir()} has no room for a snapshot of {self.master.name}. Free "
+                "some space, or set TMPDIR to another folder."
+            )
+
+    def _end_turn(self) -> None:
+        if self._has_turn:
+            self._has_turn = False
+            self._turn.release()
 
     async def _stream(self, track: Track) -> None:
         self._is_streaming = True

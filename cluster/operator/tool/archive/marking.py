@@ -42,7 +42,7 @@ class Marker:
     """Reads instants. No pause is longer than ``max_pause`` seconds."""
 
     def __init__(self, pool: NodePool, max_pause: float) -> None:
-        self.next_pause_at = trio.current_time()
+        self._next_pause_at = trio.current_time()
         self._pool = pool
         self._max_pause = max_pause
         self._paused_seconds = 0.0
@@ -53,12 +53,17 @@ class Marker:
 
         Raises errors of :func:`..backup.attempts.is_transient`, possibly in an exception group.
         """
-        # This also keeps a master that does not answer from prolonging the pause of the others.
-        time = read_clock()
-        positions = _parse(masters, await gather(self._ask, masters))
+        while True:
+            # This also keeps a master that does not answer from prolonging the pause of the others.
+            time = read_clock()
+            positions = _parse(masters, await gather(self._ask, masters))
+            if positions == self._previous or trio.current_time() >= self._next_pause_at:
+                break
+            await trio.sleep_until(self._next_pause_at)
         if positions == self._previous:
-            return time, positions
-        if masters[0].member is None:
+            # A deposed master's offset does not change either, while its successor takes writes.
+            await gather(lambda pair: self._confirm(*pair), zip(masters, positions, strict=True))
+        elif masters[0].member is None:
             time = read_clock()
             await self._confirm(masters[0], positions[0])
         else:
@@ -76,14 +81,15 @@ class Marker:
             replies, time = await pause.run(ask_all)
         finally:
             self._paused_seconds = pause.seconds
-            self.next_pause_at = trio.current_time() + COOLDOWN_FACTOR * pause.seconds
+            self._next_pause_at = trio.current_time() + COOLDOWN_FACTOR * pause.seconds
         return time, _parse(masters, replies)
 
     async def _confirm(self, master: Master, position: ShardPosition) -> None:
-        """Wait until a single server has committed a position, as the reply to any read does."""
+        """Wait until a master has committed a position and has a lease, as any read does."""
         replies = await self._pool.pipeline(master.address, [["DBSIZE"], ["INFO", "replication"]])
         _, info = map(raise_if_error, replies)
-        if parse_info(info)["master_replid"] != position.history:
+        fields = parse_info(info)
+        if (fields["role"], fields["master_replid"]) != ("master", position.history):
             raise Unavailable(f"{master.name} has been replaced")
 
     async def _ask(self, master: Master) -> list[Reply]:
@@ -104,6 +110,8 @@ def _parse(masters: Sequence[Master], replies: Sequence[list[Reply]]) -> list[Sh
         slots, importing = ALL_SLOTS, 0
         if nodes:
             view = parse_view(raise_if_error(nodes[0]))
+            if view.own.id != master.node_id:
+                raise Unavailable(f"Another node has taken the address of {master.name}")
             slots, importing = view.own.slots, sum(1 << slot for slot in view.own.importing)
             for line in view.lines.values():
                 assigned |= line.slots

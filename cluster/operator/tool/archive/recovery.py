@@ -89,7 +89,7 @@ async def _find_segment(store: Store, time: int | None) -> tuple[Listing, Segmen
     """Return the segment that has a time. A running archiver may take a moment to store it."""
     timeout = 2 * (round(store.upload_interval * 1000) + MAX_MARK_DISTANCE_MS)
     while True:
-        listing = Listing(await store.list_names(LOG_FOLDER))
+        listing = await store.scan(LOG_FOLDER, Listing)
         ranges = listing.list_ranges()
         if not ranges:
             raise Refused(

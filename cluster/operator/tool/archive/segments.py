@@ -81,7 +81,7 @@ class Index(msgspec.Struct):
 
     ``ancestors`` has the earlier runs that this one has continued, oldest first, each with the last
     sequence that counts. A killed archiver's upload may still arrive after its successor has used
-    the same sequence.
+    the same sequence. ``nodes`` has the IDs of the cluster's nodes, and none for a single server.
     """
 
     format: int
@@ -89,6 +89,7 @@ class Index(msgspec.Struct):
     tracks: list[Track]
     chunks: list[Chunk]
     marks: list[Mark]
+    nodes: list[str]
 
 
 class SegmentName(NamedTuple):
@@ -107,6 +108,14 @@ class SegmentName(NamedTuple):
 
     def __str__(self) -> str:
         return f"{LOG_FOLDER}/{self.sequence:012d}-{self.run}-{self.base}-{self.first}-{self.last}"
+
+
+def parse_segment_name(name: str) -> SegmentName | None:
+    """Return the parts of an object's name, or None if it is not a segment."""
+    if match := SEGMENT_NAME.fullmatch(name):
+        sequence, run, base, first, last = match.groups()
+        return SegmentName(int(sequence), run, int(base), int(first), int(last))
+    return None
 
 
 def encode_trailer(index: Index) -> bytes:
@@ -141,17 +150,12 @@ def iterate_chunks(content: bytes, index: Index) -> Iterator[tuple[Chunk, memory
 class Listing:
     """The segments among the names of an archive's objects.
 
-    names        those names
     segments     all segments, in order
     restorable   those that have marks, and of whose predecessors none is missing
     """
 
     def __init__(self, names: Iterable[str]) -> None:
-        self.names = set(names)
-        matches = filter(None, map(SEGMENT_NAME.fullmatch, self.names))
-        self.segments = sorted(
-            SegmentName(int(m[1]), m[2], int(m[3]), int(m[4]), int(m[5])) for m in matches
-        )
+        self.segments = sorted(filter(None, map(parse_segment_name, names)))
         self._sequences = sorted({each.sequence for each in self.segments})
         self.restorable = [each for each in self.segments if each.last and self.is_complete(each)]
 
@@ -188,11 +192,3 @@ class Listing:
                 raise ValueError(f"{LOG_FOLDER}/{sequence:012d}-{run}-* is missing")
             lineage.append(by_run[sequence, run])
         return lineage
-
-    def list_expired(self, cutoff: int) -> list[str]:
-        """Return the objects that no time from ``cutoff`` on needs, nor the newest mark."""
-        older = [each for each in self.restorable if each.last < cutoff]
-        kept = [each for each in self.restorable if each.last >= cutoff] + older[-1:]
-        floor = min((each.base for each in kept), default=0)
-        matches = filter(None, map(SEQUENCE_PREFIX.match, self.names))
-        return sorted(match.string for match in matches if int(match[1]) < floor)

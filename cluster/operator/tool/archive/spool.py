@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import shutil
 import tempfile
 from collections import deque
 from typing import IO, Final, NamedTuple
@@ -30,10 +31,18 @@ SEGMENT_BYTES: Final = 8 << 20
 MAX_SEGMENT_MARKS: Final = 300
 MAX_WAITING_SEGMENTS: Final = 128
 """About a gigabyte of writes, or ten hours of a quiet cluster."""
+MAX_RESERVE_BYTES: Final = 2 << 30
+"""Snapshots leave this much of TMPDIR free, or a tenth if that is less: nodes may share the disk."""
 
 
 class SpoolFull(Failed):
     """More is waiting for the store than the spool may hold."""
+
+
+def has_room(share: float = 1.0) -> bool:
+    """Return whether this share of the reserve is free in TMPDIR. Raises OSError."""
+    usage = shutil.disk_usage(tempfile.gettempdir())
+    return usage.free >= share * min(MAX_RESERVE_BYTES, usage.total // 10)
 
 
 class Sealed(NamedTuple):
@@ -46,16 +55,18 @@ class Sealed(NamedTuple):
 class Spool:
     """The open segment, and the sealed ones that are ``waiting``, oldest first.
 
-    ``tracks`` are those that are being followed, or may be continued. The methods raise OSError and
-    SpoolFull, after which the spool must be closed.
+    ``tracks`` are those that are being followed, or may be continued. ``nodes`` are the IDs to record
+    in the segments. The methods raise OSError and SpoolFull, after which the spool must be closed.
     """
 
     def __init__(
         self, sequence: int, ancestors: list[tuple[str, int]], tracks: list[Track]
     ) -> None:
         self.tracks = tracks
+        self.nodes: list[str] = []
         self.waiting: deque[Sealed] = deque()
-        self._run = os.urandom(4).hex()
+        self.run = os.urandom(4).hex()
+        self.first_sequence = sequence
         self._sequence = sequence
         self._ancestors = ancestors
         self._open()
@@ -72,6 +83,11 @@ class Spool:
     def has_marks(self) -> bool:
         """Whether the open segment would extend the archive's range."""
         return bool(self._marks)
+
+    @property
+    def stored_lineage(self) -> list[tuple[str, int]]:
+        """The runs that the tracks depend on, each with its last sequence that has been stored."""
+        return [*self._ancestors, (self.run, self._sequence - len(self.waiting) - 1)]
 
     def begin_track(self, history: str, offset: int, databases: int) -> Track:
         """Add and return a track whose snapshot is at this position."""
@@ -117,15 +133,17 @@ class Spool:
             raise OSError("an earlier write has failed")
         if len(self.waiting) >= MAX_WAITING_SEGMENTS:
             raise SpoolFull(f"{len(self.waiting)} segments are waiting for the store")
+        # Half, so that a snapshot that has reached the reserve does not take the log with it.
+        if self.waiting and not has_room(0.5):
+            raise SpoolFull("its disk is nearly full")
         base = min((track.sequence for track in self.tracks), default=self._sequence)
         self._ancestors = [(run, last) for run, last in self._ancestors if last >= base]
         marks = self._marks
-        self._write(
-            encode_trailer(Index(FORMAT, self._ancestors, self.tracks, self._chunks, marks))
-        )
+        index = Index(FORMAT, self._ancestors, self.tracks, self._chunks, marks, self.nodes)
+        self._write(encode_trailer(index))
         self._write(self._digest.digest())
         first, last = (marks[0].time, marks[-1].time) if marks else (0, 0)
-        name = SegmentName(self._sequence, self._run, base, first, last)
+        name = SegmentName(self._sequence, self.run, base, first, last)
         self.waiting.append(Sealed(name, self._file))
         self._sequence += 1
         self._open()

@@ -11,7 +11,9 @@ import os
 import shutil
 import tempfile
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 from typing import IO, Final, TypeVar
 
@@ -27,6 +29,7 @@ T = TypeVar("T")
 PART_BYTES: Final = 8 << 20
 """How much of an object is transferred in one request."""
 MAX_PARTS: Final = 9_000  # S3 allows 10,000
+DELETE_BATCH: Final = 1000
 REQUEST_TIMEOUT: Final = dt.timedelta(seconds=60)
 
 
@@ -46,9 +49,9 @@ class Store(ABC):
     def __init__(self, location: str) -> None:
         self.location = location
 
-    async def list_names(self, folder: str) -> list[str]:
-        """Return the names of the objects in a folder, in any order."""
-        return await self._run(f"list {folder}", lambda: self._list(folder))
+    async def scan(self, folder: str, collect: Callable[[Iterator[str]], T]) -> T:
+        """Return what ``collect`` makes of a folder's names, in any order. It runs in a thread."""
+        return await self._run(f"list {folder}", lambda: collect(self._list(folder)))
 
     async def put(self, name: str, file: IO[bytes]) -> None:
         """Store the whole content of an open file durably."""
@@ -59,10 +62,15 @@ class Store(ABC):
         """Write an object's content to an open file."""
         await self._run(f"read {name}", lambda: self._get(name, file))
 
-    async def delete(self, names: Sequence[str]) -> None:
-        """Delete objects."""
-        if names:
-            await self._run(f"delete {names[0]}", lambda: self._delete(names))
+    async def delete(self, folder: str, is_chosen: Callable[[str], bool]) -> None:
+        """Delete those objects of a folder whose names are chosen."""
+
+        def work() -> None:
+            names = filter(is_chosen, self._list(folder))
+            while batch := list(islice(names, DELETE_BATCH)):
+                self._delete(batch)
+
+        await self._run(f"delete from {folder}", work)
 
     async def _run(self, action: str, work: Callable[[], T]) -> T:
         try:
@@ -72,7 +80,7 @@ class Store(ABC):
             raise StoreError(f"Cannot {action} in {self.location}: {reason}") from None
 
     @abstractmethod
-    def _list(self, folder: str) -> list[str]: ...
+    def _list(self, folder: str) -> Iterator[str]: ...
 
     @abstractmethod
     def _put(self, name: str, file: IO[bytes]) -> None: ...
@@ -93,11 +101,10 @@ class FolderStore(Store):
         super().__init__(location)
         self._root = Path(location)
 
-    def _list(self, folder: str) -> list[str]:
-        try:
-            return [f"{folder}/{path.name}" for path in (self._root / folder).iterdir()]
-        except FileNotFoundError:
-            return []
+    def _list(self, folder: str) -> Iterator[str]:
+        with suppress(FileNotFoundError), os.scandir(self._root / folder) as entries:
+            for entry in entries:
+                yield f"{folder}/{entry.name}"
 
     def _put(self, name: str, file: IO[bytes]) -> None:
         path = self._root / name
@@ -150,8 +157,8 @@ class S3Store(Store):
             reason = str(error).partition("\n")[0]
             raise Refused(f"Cannot use {location}: {reason}. Write s3://BUCKET/PREFIX.") from None
 
-    def _list(self, folder: str) -> list[str]:
-        return [each["path"] for batch in self._bucket.list(folder) for each in batch]
+    def _list(self, folder: str) -> Iterator[str]:
+        return (each["path"] for batch in self._bucket.list(folder) for each in batch)
 
     def _put(self, name: str, file: IO[bytes]) -> None:
         part = max(PART_BYTES, os.fstat(file.fileno()).st_size // MAX_PARTS)

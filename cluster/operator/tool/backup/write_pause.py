@@ -60,7 +60,7 @@ class WritePause:
         Raises Unavailable if that takes too long or a pause has ended early, ErrorReply and
         Unreachable, each possibly in an exception group.
         """
-        began = math.inf
+        began = released = math.inf
         try:
             await gather(lambda pause: pause.connection.connect(), self._pauses)
             began = trio.current_time()
@@ -72,13 +72,15 @@ class WritePause:
                     f"The masters did not all pause and answer within {self._max_seconds:g} s. "
                     "If this persists, raise --max-pause."
                 )
+            # The replies may wait for a slow replica, but the masters accept writes at once.
+            released = trio.current_time()
             await gather(lambda pause: pause.end(), self._pauses)
             return result
         finally:
             with trio.move_on_after(self._max_seconds) as cleanup:
                 cleanup.shield = True
                 await gather(lambda pause: pause.abandon(), self._pauses)
-            self.seconds = max(0.0, trio.current_time() - began)
+            self.seconds = max(0.0, min(released, trio.current_time()) - began)
 
     async def _hold(self, work: Callable[[], Awaitable[T]]) -> T:
         done = trio.Event()
