@@ -119,7 +119,8 @@ def read_config(config: Config, files: Files = SYSTEM_FILES) -> None:
     The sentinel's first save then sets a damaged file aside.
     """
     try:
-        content = read_file(config.file, files)
+        # Zeros at the end count as an interrupted write, but a file of zeros alone is damaged.
+        content = read_file(config.file, files) or files.read_all(config.file)
     except OSError:
         content = b""  # `read_file` below reports that
     if find_damage(content) is None:
@@ -143,7 +144,17 @@ def _salvage(config: Config, content: bytes) -> bytes:
             "sentinel then joins the others as a new one.",
             config.file,
         )
-    return b"\n".join(line if _is_known(config, line) else b"" for line in damage.remains)
+    lines = [line if _is_known(config, line) else b"" for line in damage.remains]
+    return b"\n".join([*lines, *_replace_lost_votes(lines)])
+
+
+def _replace_lost_votes(lines: list[bytes]) -> list[bytes]:
+    """Return lines that keep a sentinel from voting again in an epoch whose vote it has lost."""
+    statements = [words[1:] for words in map(bytes.split, lines) if len(words) > 2]
+    epochs = [words[1] for words in statements if words[0] == b"current-epoch"]
+    kept = [words[1] for words in statements if words[0] == b"leader-epoch"]
+    names = [words[1] for words in statements if words[0] == b"monitor" and words[1] not in kept]
+    return [b"sentinel leader-epoch %b %b" % (name, epoch) for name in names for epoch in epochs]
 
 
 def _is_known(config: Config, line: bytes) -> bool:

@@ -16,6 +16,7 @@ locked before it is renamed into place.
 from __future__ import annotations
 
 import contextlib
+import errno
 import threading
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -313,7 +314,14 @@ class ClusterConfigFile:
         except BlockingIOError:
             raise Locked from None
         try:
+            found = self._files.read_all(self.path)
+            if found and not found.strip(b"\0"):
+                raise Corrupt("it has nothing but zeros")
             content = SEAL.check(restore_file(self.path, self._files, self._warn))
+        except OSError as error:
+            if error.errno != errno.EIO:
+                raise
+            raise Corrupt(explain(error)) from None
         except ChecksumError as error:
             raise Corrupt(f"{error}. After editing it by hand, delete its first line") from None
         self._base = _checksum(content)

@@ -497,7 +497,8 @@ class AppendOnlyFile(Component):
         self.directory.remove(self.directory.path_in_parent(self._temporary_base(end.pid)))
         self.last_cow = end.cow
         self.last_seconds = int(end.seconds)
-        if self.state == WAIT_REWRITE:
+        # After a failed sync, nothing counts as durable until a rewrite has succeeded.
+        if self.state == WAIT_REWRITE or (self.state == ON and not self.writer.is_reliable):
             self.scheduled = True
         self._rewrite_done.set()
         self._rewrite_done = trio.Event()

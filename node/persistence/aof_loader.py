@@ -149,6 +149,7 @@ class AofLoader:
             )
             if error.errno != errno.EIO:
                 raise LoadFailed from None
+            self.position = None  # an unknown number of the file's commands has run
             valid = replay.valid_up_to
             raise self._describe_damage(name, valid, str(error.strerror), valid) from None
         self._check_length(name, replay.valid_up_to)

@@ -110,7 +110,7 @@ class AofWriter:
         "_timestamp",
         "_durable_offset",
         "_generation",
-        "_syncs_reliable",
+        "is_reliable",
     )
 
     def __init__(
@@ -183,7 +183,7 @@ class AofWriter:
         self._generation = 0
         # False from a failed sync until a new base replaces the pages that the kernel may have
         # dropped.
-        self._syncs_reliable = True
+        self.is_reliable = True
 
     @property
     def is_open(self) -> bool:
@@ -278,7 +278,7 @@ class AofWriter:
     def confirm_rewrite(self, position: LogPosition) -> None:
         """Confirm everything up to ``position``: the log now has a base that includes it."""
         if position.generation == self._generation:
-            self._syncs_reliable = True
+            self.is_reliable = True
             self._confirm(position)
         for notify in self.on_progress:
             notify()
@@ -287,7 +287,7 @@ class AofWriter:
         """Mark everything up to ``position`` as durable, unless a sync has failed since."""
         if (
             position.generation == self._generation
-            and self._syncs_reliable
+            and self.is_reliable
             and position.written >= self.durable
         ):
             self.durable = position.written
@@ -557,7 +557,7 @@ class AofWriter:
         self.sync_error = _describe(error)
         self.synced = -1
         self._generation += 1
-        self._syncs_reliable = False
+        self.is_reliable = False
         self._on_change()
 
     def _succeed_sync(self, position: LogPosition) -> None:

@@ -200,6 +200,9 @@ class Loading(Component):
             return DamagedFile(path, reader.offset, str(error.strerror)) if is_unreadable else None
         if is_intact_snapshot(self._files, path):
             return None
+        may_be_setting = isinstance(error, DatasetError) or "module" in error.message.lower()
+        if may_be_setting and not self._config.boolean("rdbchecksum"):
+            return None  # no checksum tells which it is, and the mistake is more likely
         if isinstance(error, RdbError):
             return DamagedFile(path, error.offset, error.message)
         return DamagedFile(path, reader.offset, str(error))

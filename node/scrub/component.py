@@ -22,6 +22,7 @@ GROUP: Final = Group("server")
 
 PACE: Final = "scrub-cpu-permille"
 REQUESTED_PERMILLE: Final = 250  # the least pace of a pass that SCRUB has started
+MAX_STEP_NS: Final = 50_000_000  # a longer step has met a stall, which must not stop the scrub
 SLICE_NS: Final = 1_000_000  # of work between two pauses
 MIN_STEP_NS: Final = 250_000  # what a step is taken to cost, with its thread or its message
 PASS_NS: Final = 60_000_000  # the same for a pass. At a pace of 1, passes are a minute apart.
@@ -90,7 +91,8 @@ class Scrub(Component):
 
     async def pause(self, began_ns: int) -> None:
         """Account for a step that began at this monotonic time, and wait as the pace demands."""
-        self._spent_ns += max(MIN_STEP_NS, self.engine.clock.monotonic_ns() - began_ns)
+        taken = self.engine.clock.monotonic_ns() - began_ns
+        self._spent_ns += min(max(MIN_STEP_NS, taken), MAX_STEP_NS)
         if self._spent_ns >= SLICE_NS:
             spent, self._spent_ns = self._spent_ns, 0
             await self._sleep(spent)

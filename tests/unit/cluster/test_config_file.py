@@ -243,6 +243,15 @@ def test_what_a_power_cut_has_left_is_taken_out_of_the_file(tmp_path: Path, left
     file.close()
 
 
+def test_a_zeroed_file_is_not_that_of_a_new_node(tmp_path: Path) -> None:
+    path = tmp_path / "nodes.conf"
+    path.write_bytes(bytes(400))
+    file = ClusterConfigFile(str(path), SYSTEM_FILES)
+    with pytest.raises(Corrupt, match="zeros"):
+        file.open()
+    file.close()
+
+
 def read_again(path: Path) -> bytes:
     """Return the content that a restarted node would use."""
     # The process has ended, which releases its lock.

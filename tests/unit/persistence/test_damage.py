@@ -141,11 +141,13 @@ def test_damage_cannot_switch_off_the_checksum_of_a_snapshot(
     assert len(list(folder.glob("dump.rdb.damaged-*"))) == 1
 
 
-def test_a_snapshot_that_does_not_suit_the_settings_is_not_set_aside(folder: Path) -> None:
-    made = LoggedNode("--appendonly", "no")
+@pytest.mark.parametrize("checksum", ["yes", "no"])
+def test_a_snapshot_that_does_not_suit_the_settings_is_not_set_aside(folder: Path, checksum: str) -> None:
+    options = ("--appendonly", "no", "--rdbchecksum", checksum)
+    made = LoggedNode(*options)
     assert made.batch("SELECT 5", "SET a 1", "SAVE") == [OK, OK, OK]
     made.close()
-    values, log = load("--appendonly", "no", "--databases", "2", *ACCEPT)
+    values, log = load(*options, "--databases", "2", *ACCEPT)
     assert values is None
     assert "is damaged" not in log
 

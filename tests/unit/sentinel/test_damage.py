@@ -83,6 +83,9 @@ def check_state(state: SentinelState, original: SentinelState) -> None:
     blank = SentinelState("")
     blank.add_master("shop", original.masters["shop"].address, 2, 1)
     blank.current_epoch = state.masters["shop"].config_epoch
+    master, voted = state.masters["shop"], original.masters["shop"].leader_epoch
+    if master.leader_epoch == original.current_epoch:  # in place of a vote that was lost
+        master.leader_epoch = voted
     lines, known = set(format_state(state)), set(format_state(original))
     assert lines <= known | set(format_state(blank))
     if state.acceptor.voter:
@@ -105,6 +108,16 @@ def test_a_truncated_or_zeroed_state_is_never_believed(saved: Saved) -> None:
         for damaged in (content[:at], zeroed):
             assert find_damage(damaged) is not None
             check_state(saved.read(damaged), original)
+
+
+def test_a_lost_vote_is_not_given_again(saved: Saved) -> None:
+    state = saved.read(saved.content.replace(b"127.0.0.1 7001", b"127.0.0.1 7003"))
+    assert state.masters["shop"].leader_epoch == state.current_epoch == 5
+
+
+def test_a_file_of_zeros_opens_no_port(saved: Saved) -> None:
+    with pytest.raises(ConfigFileError, match="zero bytes"):
+        saved.read(bytes(len(saved.content)))
 
 
 def test_a_lost_line_is_noticed(saved: Saved) -> None:
