@@ -129,6 +129,7 @@ def test_a_flush_is_undone_with_all_kinds_of_data(archive: Archive) -> None:
             archive.wait_for_mark()
             write(client, "new")
             assert client("FUNCTION", "LOAD", LIBRARY) == b"shop"
+            assert client("FT.CREATE", "fields", "SCHEMA", "f", "TAG") == OK
             time = archive.wait_for_mark()
             assert client("FLUSHALL") == OK
             archive.wait_for_mark()
@@ -139,6 +140,9 @@ def test_a_flush_is_undone_with_all_kinds_of_data(archive: Archive) -> None:
         assert flushed.document["keys"] == 0
         expect(archive.restore(target[0], time, "--loadmodule", TALLY, "--flush"))
         assert client("FCALL", "answer", 0) == 42
+        wait_until(
+            lambda: client("FT.SEARCH", "fields", "@f:{v}", "LIMIT", 0, 0) == [2], "the index"
+        )
         for name in ("old", "new"):
             assert client("SELECT", 15) == OK
             assert client("PEXPIRETIME", f"{name}:session") == 4_000_000_000_000
