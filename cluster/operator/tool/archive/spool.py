@@ -32,7 +32,7 @@ MAX_SEGMENT_MARKS: Final = 300
 MAX_WAITING_SEGMENTS: Final = 128
 """About a gigabyte of writes, or ten hours of a quiet cluster."""
 MAX_RESERVE_BYTES: Final = 2 << 30
-"""Snapshots leave this much of TMPDIR free, or a tenth if that is less: nodes may share the disk."""
+"""Snapshots leave this much of TMPDIR free, or a tenth if that is less. Nodes may need it."""
 
 
 class SpoolFull(Failed):
@@ -55,8 +55,8 @@ class Sealed(NamedTuple):
 class Spool:
     """The open segment, and the sealed ones that are ``waiting``, oldest first.
 
-    ``tracks`` are those that are being followed, or may be continued. ``nodes`` are the IDs to record
-    in the segments. The methods raise OSError and SpoolFull, after which the spool must be closed.
+    ``tracks`` are those that are being followed, or may be continued. ``nodes`` are the IDs in each
+    segment. The methods raise OSError and SpoolFull, after which the spool must be closed.
     """
 
     def __init__(
