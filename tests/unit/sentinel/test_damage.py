@@ -116,7 +116,7 @@ def test_a_lost_vote_is_not_given_again(saved: Saved) -> None:
 
 
 def test_a_file_of_zeros_opens_no_port(saved: Saved) -> None:
-    with pytest.raises(ConfigFileError, match="zero bytes"):
+    with pytest.raises(ConfigFileError, match="The file is damaged"):
         saved.read(bytes(len(saved.content)))
 
 
