@@ -93,16 +93,18 @@ def test_every_mark_is_one_instant(
     cluster = sentrio_cluster
     with running_bank(cluster, archive) as bank:
         for _ in range(rounds):
+            cluster.wait_until_whole(300)  # Under load, a replica may take long to catch up.
             with archive.following(cluster.nodes[0]):
                 bank.note_mark()
                 with Mover(cluster) as mover:
                     while not mover.done and not mover.has_failed:
                         bank.note_mark()
-                with cluster.master_of(SECOND).killed():
-                    bank.note_mark()
-                cluster.wait_until_whole()
+                victim = cluster.master_of(SECOND)
+                victim.kill()
+                bank.note_mark()
             with archive.following(cluster.nodes[0]):
                 bank.note_mark()
+            victim.recover()
     bank.audit(node)
 
 

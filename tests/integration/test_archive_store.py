@@ -91,11 +91,17 @@ def test_an_outage_stalls_nothing_and_leaves_no_gap(
             assert process.memory_info().rss - before < MAX_GROWTH_BYTES
             assert all(int(each.info()["mem_clients_slaves"]) < MEGABYTE for each in cluster.nodes)
             assert archive.ranges[-1][1] < written
+            wait_until(lambda: read_clock() > written + 14_000, "a long outage", 60)
+            healed = read_clock()
             link.heal()
             archive.wait_for_mark()
+            ranges = archive.ranges
             wait_until(lambda: read_age(cluster[0]) < 15, "the archive to catch up")
     assert len(archive.snapshots) == 2
-    expect(archive.restore(node, format_time(written + 4000)))
+    # A busy machine may delay single marks, but the outage has lasted for ten seconds more.
+    time = next(max(first, written + 4000) for first, last in ranges if last >= written + 4000)
+    assert time < healed
+    expect(archive.restore(node, format_time(time)))
     assert [int(node.call("GET", key)[-3:]) for key in range(10)] == list(range(290, 300))
 
 

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import IO, Any, Final, TypeVar
+from typing import IO, Any, Final, NamedTuple, TypeVar
 
 import trio
 
@@ -22,7 +22,7 @@ from sentrio.cluster.operator.deployment.errors import (
 )
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.archive.following import Follower
-from sentrio.cluster.operator.tool.archive.marking import Marker
+from sentrio.cluster.operator.tool.archive.marking import Marker, ShardPosition
 from sentrio.cluster.operator.tool.archive.segments import (
     LOG_FOLDER,
     SNAPSHOT_FOLDER,
@@ -45,6 +45,7 @@ T = TypeVar("T")
 
 MARK_LEAD_MS: Final = 100
 """Marks are set this long before each whole second, which is the kind of time that people name."""
+MAX_PENDING_MARKS: Final = 300  # that wait for their streams
 RETRY_SECONDS: Final = 0.2
 STORE_RETRY_SECONDS: Final = 1.0
 SURVEY_INTERVAL_SECONDS: Final = 5.0
@@ -64,6 +65,15 @@ class FollowRequest:
     location: str
     retention: float
     max_pause: float
+
+
+class _Instant(NamedTuple):
+    """The ``positions`` of ``masters`` at a time, and each master's ``newest`` usable follower."""
+
+    time: int
+    positions: list[ShardPosition]
+    masters: list[Master]
+    newest: dict[tuple[Address, str], Follower]
 
 
 async def follow(pool: NodePool, request: FollowRequest, display: Display) -> dict[str, Any]:
@@ -285,21 +295,36 @@ class Archiver:
     # Marks.
 
     async def _mark(self, spool: Spool) -> None:
+        """Set marks on time, even while the streams lag behind a burst of writes."""
         marker = Marker(self._pool, self._request.max_pause)
-        while True:
-            delay = RETRY_SECONDS
-            with self._tolerate("marks"):
-                if await self._add_mark(spool, marker):
-                    delay = (1000 - (read_clock() + MARK_LEAD_MS) % 1000) / 1000
-            await trio.sleep_until(max(trio.current_time() + delay, marker.next_pause_at))
+        sender, receiver = trio.open_memory_channel[_Instant](MAX_PENDING_MARKS)
 
-    async def _add_mark(self, spool: Spool, marker: Marker) -> bool:
-        """Add a mark. Return False if a master with keys has no usable track yet."""
+        async def add_marks() -> None:
+            async for instant in receiver:
+                with self._tolerate("marks"):
+                    await self._add_mark(spool, instant)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(add_marks)
+            while True:
+                delay = RETRY_SECONDS
+                with self._tolerate("marks"):
+                    if instant := await self._read_instant(marker):
+                        await sender.send(instant)
+                        delay = (1000 - (read_clock() + MARK_LEAD_MS) % 1000) / 1000
+                await trio.sleep_until(max(trio.current_time() + delay, marker.next_pause_at))
+
+    async def _read_instant(self, marker: Marker) -> _Instant | None:
+        """Return the present instant, or None if a master with keys has no usable track yet."""
         newest = {_identify(each.master): each for each in self._followers if each.usable_track}
         masters = [master for master in self._masters if master.slots | master.importing]
         if not masters or any(_identify(master) not in newest for master in masters):
-            return False
-        time, positions = await marker.read(masters)
+            return None
+        return _Instant(*await marker.read(masters), masters, newest)
+
+    async def _add_mark(self, spool: Spool, instant: _Instant) -> None:
+        """Add a mark when the streams have reached it, and end the tracks that it replaces."""
+        time, positions, masters, newest = instant
         shards = []
         for master, position in zip(masters, positions, strict=True):
             follower = newest[_identify(master)]
@@ -311,7 +336,7 @@ class Archiver:
             shards.append(ShardMark(track.name, position.offset, slots, importing))
         # Once a follower has ended, its successor may have cut the end off its track.
         if not all(newest[_identify(master)].usable_track for master in masters):
-            return False
+            return
         spool.add_mark(Mark(time, shards))
         for follower in self._followers:
             successor = newest.get(_identify(follower.master), follower)
@@ -319,7 +344,6 @@ class Archiver:
                 follower.scope.cancel()
         for track in self._list_unfollowed(spool):
             spool.end_track(track)
-        return True
 
     # Faults.
 
