@@ -199,17 +199,15 @@ class Archiver:
         await self._store.get(str(newest), content)
         try:
             index = decode_index(content.getvalue())
-        except ValueError as error:
-            fault = f"{newest} cannot be continued: {error}"
-        else:
             self._check_identity(index.nodes)
             lineage = [*index.ancestors, (newest.run, newest.sequence)]
-            missing = inventory.find_missing(newest.base, lineage)
-            fault = f"{missing} is missing" if missing else ""
-        self.archived = inventory.find_newest_time()
-        if fault:
-            self._warn("damage", f"Taking new snapshots. {fault}")
+            if missing := inventory.find_missing(newest.base, lineage):
+                raise ValueError(f"{missing} is missing")
+        except ValueError as error:
+            self._warn("damage", f"Taking new snapshots. {newest} cannot be continued: {error}")
+            self.archived = inventory.find_newest_time()
             return Spool(newest.sequence + 1, [], [])
+        self.archived = inventory.find_newest_time()
         tracks = [track for track in index.tracks if track.sha256 and track.name in snapshots]
         return Spool(newest.sequence + 1, lineage, tracks)
 
