@@ -204,8 +204,7 @@ def test_a_write_that_a_failover_rolls_back_is_never_restored(
     master.call("SET", "key", "confirmed")
     with archive.following(master), Client(master) as client, ExitStack() as faults:
         archive.wait_for_mark()
-        for replica in group.replicas:
-            faults.enter_context(replica.cut_off(master))
+        faults.enter_context(master.cut_off(*group.replicas))
         sent = int(master.info("stats")["total_net_repl_output_bytes"])
         client.send("SET", "rolled-back", "x" * 100_000)
         copies = len(group.replicas) + 1
