@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from sentrio.node.persistence.snapshots import Snapshots
     from sentrio.node.scrub.component import Scrub
 
+READ_BYTES: Final = 1 << 20  # a turn of the thread costs more than verifying a chunk
 CHUNK_BYTES: Final = 32 * 1024
 MAX_KEPT_FILES: Final = 12  # by one process, so that a failing disk is not filled with them
 RDB_MAGICS: Final = (b"REDIS", b"VALKEY")
@@ -198,17 +199,18 @@ class DataFiles:
         offset = 0
         await files.run_in_thread(files.drop_cache, descriptor)
         while is_current():
-            size = min(CHUNK_BYTES, length - offset) if is_growing else CHUNK_BYTES
+            size = min(READ_BYTES, length - offset) if is_growing else READ_BYTES
             await files.run_in_thread(lambda n: chunks.append(files.read(descriptor, n)), size)
             chunk = chunks.pop()
             if not chunk:
                 break
             if not offset and _has_no_checksum(chunk, verifier):
                 return ""
-            began = self._server.clock.monotonic_ns()
-            verifier.feed(chunk)
+            for start in range(0, len(chunk), CHUNK_BYTES):
+                began = self._server.clock.monotonic_ns()
+                verifier.feed(chunk[start : start + CHUNK_BYTES])
+                await self._scrub.pause(began)
             offset += len(chunk)
-            await self._scrub.pause(began)
         if offset < length:
             return f"it ends at offset {offset}, but {length} bytes were written"
         if isinstance(verifier, RdbVerifier):
