@@ -438,9 +438,7 @@ class SyncMachine:
         self._log_epoch = self._master_epoch
         if self.state.damage:
             self.state.damage = ""
-            self._driver.log(
-                "notice", "The master's data have replaced the damaged ones."
-            )
+            self._driver.log("notice", "The master's data have replaced the damaged ones.")
         self._save()
         self._advance()
 
