@@ -679,7 +679,9 @@ class MasterLink:
                     if reader.failure is not None:
                         raise reader.failure
         except Halted:
-            raise Diverged("A command of the master has failed, or the data differ.") from None
+            if not self.resumable:  # as after a finding of the scrub
+                raise Diverged("The data differ from the master's.") from None
+            raise Diverged("A command of the master has failed.") from None
         except StreamError as error:
             raise LinkLost(f"Protocol error from the master: {error}") from None
         except EOFError:
