@@ -93,16 +93,18 @@ def test_every_mark_is_one_instant(
     cluster = sentrio_cluster
     with running_bank(cluster, archive) as bank:
         for _ in range(rounds):
+            cluster.wait_until_whole(300)  # Under load, a replica may take long to catch up.
             with archive.following(cluster.nodes[0]):
                 bank.note_mark()
                 with Mover(cluster) as mover:
                     while not mover.done and not mover.has_failed:
                         bank.note_mark()
-                with cluster.master_of(SECOND).killed():
-                    bank.note_mark()
-                cluster.wait_until_whole()
+                victim = cluster.master_of(SECOND)
+                victim.kill()
+                bank.note_mark()
             with archive.following(cluster.nodes[0]):
                 bank.note_mark()
+            victim.recover()
     bank.audit(node)
 
 
@@ -129,6 +131,7 @@ def test_a_flush_is_undone_with_all_kinds_of_data(archive: Archive) -> None:
             archive.wait_for_mark()
             write(client, "new")
             assert client("FUNCTION", "LOAD", LIBRARY) == b"shop"
+            assert client("FT.CREATE", "fields", "SCHEMA", "f", "TAG") == OK
             time = archive.wait_for_mark()
             assert client("FLUSHALL") == OK
             archive.wait_for_mark()
@@ -139,6 +142,9 @@ def test_a_flush_is_undone_with_all_kinds_of_data(archive: Archive) -> None:
         assert flushed.document["keys"] == 0
         expect(archive.restore(target[0], time, "--loadmodule", TALLY, "--flush"))
         assert client("FCALL", "answer", 0) == 42
+        wait_until(
+            lambda: client("FT.SEARCH", "fields", "@f:{v}", "LIMIT", 0, 0) == [2], "the index"
+        )
         for name in ("old", "new"):
             assert client("SELECT", 15) == OK
             assert client("PEXPIRETIME", f"{name}:session") == 4_000_000_000_000
@@ -198,8 +204,7 @@ def test_a_write_that_a_failover_rolls_back_is_never_restored(
     master.call("SET", "key", "confirmed")
     with archive.following(master), Client(master) as client, ExitStack() as faults:
         archive.wait_for_mark()
-        for replica in group.replicas:
-            faults.enter_context(replica.cut_off(master))
+        faults.enter_context(master.cut_off(*group.replicas))
         sent = int(master.info("stats")["total_net_repl_output_bytes"])
         client.send("SET", "rolled-back", "x" * 100_000)
         copies = len(group.replicas) + 1
