@@ -142,7 +142,9 @@ def test_damage_cannot_switch_off_the_checksum_of_a_snapshot(
 
 
 @pytest.mark.parametrize("checksum", ["yes", "no"])
-def test_a_snapshot_that_does_not_suit_the_settings_is_not_set_aside(folder: Path, checksum: str) -> None:
+def test_a_snapshot_that_does_not_suit_the_settings_is_not_set_aside(
+    folder: Path, checksum: str
+) -> None:
     options = ("--appendonly", "no", "--rdbchecksum", checksum)
     made = LoggedNode(*options)
     assert made.batch("SELECT 5", "SET a 1", "SAVE") == [OK, OK, OK]
