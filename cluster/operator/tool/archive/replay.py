@@ -53,7 +53,8 @@ async def replay_track(
         await _load_snapshot(loading, snapshot)
         await _execute_stream(server, stream)
         writer = RdbWriter(keyspace.types.codecs, result.write, False, False)
-        writer.begin(make_aux_fields(keyspace, server.clock.wall(), False), find_version(keyspace))
+        fields = make_aux_fields(keyspace, server.clock.wall(), base=False, has_checksum=False)
+        writer.begin(fields, find_version(keyspace))
         for library in keyspace.libraries:
             writer.function(library)
         write_dataset(writer, keyspace, "noeviction", lambda keys: None)
