@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import random
+import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -64,6 +66,25 @@ def sentrio(*words: object) -> tuple[int, str]:
     return done.returncode, " ".join((done.stdout + done.stderr).split())
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("lost", [0, 1], ids=["master", "replica"])
+def test_up_rebuilds_a_node_that_has_lost_its_folder(tmp_path: Path, lost: int) -> None:
+    folder, port = tmp_path / "cluster", free_port_range(3)
+    up = ("up", "--wait", "--dir", folder, "--port", port, "--shards", 1, "--replicas", 1)
+    try:
+        assert sentrio(*up)[0] == 0
+        with Client(("127.0.0.1", port)) as client:
+            assert client("SET", "kept", "1") == OK
+        assert sentrio("down", "--dir", folder)[0] == 0
+        shutil.rmtree(folder / str(port + lost))
+        code, output = sentrio(*up)
+        assert code == 0, output
+        with Client(("127.0.0.1", port + lost)) as client:
+            assert client("DBSIZE") == 1
+    finally:
+        sentrio("down", "--dir", folder)
+
+
 def test_without_a_good_copy_all_tools_name_the_file_and_the_remedy(tmp_path: Path) -> None:
     folder, port = tmp_path / "cluster", free_port_range(3)
     up = ("up", "--wait", "--dir", folder, "--port", port, "--shards", 1, "--replicas", 1)
@@ -80,7 +101,7 @@ def test_without_a_good_copy_all_tools_name_the_file_and_the_remedy(tmp_path: Pa
             code, output = sentrio(*words)
             assert code != 0, output
             assert ".incr.aof is damaged at offset" in output
-            assert f"-p {port} FAILOVER ACCEPT-LOSS" in output
+            assert re.search(r"has the most data.* -p \d+ FAILOVER ACCEPT-LOSS", output)
         with Client(("127.0.0.1", port)) as client:
             assert client("FAILOVER", "ACCEPT-LOSS") == OK
             wait_until(lambda: client("MGET", "kept") == [b"1"], "the shard's service")

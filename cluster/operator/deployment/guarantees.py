@@ -52,6 +52,7 @@ class SyncReport:
     last_rollback: str = ""
     damage: str = ""
     lacks_good_copy: bool = False
+    offset: int = 0
 
     @property
     def takes_part(self) -> bool:
@@ -114,6 +115,7 @@ def read_sync_report(info: Mapping[str, str]) -> SyncReport:
         last_rollback=info.get("sync_last_rollback", ""),
         damage=info.get("sync_damage", ""),
         lacks_good_copy=info.get("sync_lacks_good_copy") == "1",
+        offset=int(info.get("master_repl_offset", 0)),
     )
 
 
@@ -145,7 +147,7 @@ def find_sync_problems(
     reports = {**masters, **others}
     if not any(report.takes_part for report in reports.values()):
         return []
-    problems = [_explain_damage(name, each) for name, each in reports.items() if each.damage]
+    problems = [_explain_damage(name, reports) for name, each in reports.items() if each.damage]
     stopped = {report.shard for report in reports.values() if report.lacks_good_copy}
     # While a node returns, it waits for the others, too. That matters only without a master.
     settled = {report.shard for report in masters.values() if report.state in ACTING_STATES}
@@ -164,16 +166,19 @@ def find_sync_problems(
     return problems
 
 
-def _explain_damage(name: str, report: SyncReport) -> SyncProblem:
+def _explain_damage(name: str, reports: Mapping[str, SyncReport]) -> SyncProblem:
+    report = reports[name]
     if not report.lacks_good_copy:
         text = f"{name} waits for a good copy of its data. {report.damage}"
         return SyncProblem(DAMAGED, name, text)
-    host, _, port = name.split(maxsplit=1)[0].rpartition(":")  # an ID may follow the address
+    shard = {node: each for node, each in reports.items() if each.shard == report.shard}
+    best = max(shard, key=lambda node: (shard[node].offset, not shard[node].damage))
+    host, _, port = best.split(maxsplit=1)[0].rpartition(":")  # an ID may follow the address
     text = (
         f"The shard of {name} has stopped, because no node provably has all acknowledged writes. "
-        f"{report.damage} Restore a backup, or accept the loss on the node with the greatest "
-        f"master_repl_offset. For this node: redis-cli -h {host.strip('[]')} -p {port} FAILOVER "
-        "ACCEPT-LOSS"
+        f"{report.damage} {best} has the most data, up to offset {shard[best].offset}. To go on "
+        "with those, and lose any later writes, perhaps also parts of transactions across shards: "
+        f"redis-cli -h {host.strip('[]')} -p {port} FAILOVER ACCEPT-LOSS"
     )
     return SyncProblem(NO_GOOD_COPY, name, text)
 
@@ -208,7 +213,12 @@ def _examine(name: str, report: SyncReport) -> dict[str, str]:
             f"The shard of {name} has recovered, but {report.last_loss}. "
             + (f"{rollback}. " if rollback else "")
             + "Check the writes of that time, then dismiss this with CONFIG RESETSTAT on the "
-            "master. With `appendfsync always`, a power cut loses none."
+            "master."
+            + (
+                ""
+                if "operator" in report.last_loss
+                else " With `appendfsync always`, a power cut loses none."
+            )
         )
     return found
 

@@ -71,13 +71,16 @@ def assess(survey: Survey) -> Health:
         return Health("Connecting", Severity.TRANSIENT, "Waiting for the servers to answer.", [])
     problems = [_explain(each, survey) for each in survey.all() if each.level is not Severity.GOOD]
     problems[:0] = [Problem(Severity.BAD, text) for text in survey.obstacles]
+    problems[:0] = [Problem(Severity.BAD, text) for text in survey.outages]
     problems.sort(key=lambda problem: -problem.level)
     problems += [
         Problem(Severity.TRANSIENT, f"Replica {node.address}: not in sync", "It is catching up.")
         for node in survey.nodes
         if node.is_catching_up
     ]
-    problems += [Problem(Severity.TRANSIENT, text) for text in survey.warnings]
+    problems += [
+        Problem(Severity.TRANSIENT, text) for text in survey.warnings if text not in survey.outages
+    ]
     slots = survey.uncovered
     masters = [master for master in survey.masters if master.slots or not survey.is_cluster]
     if slots or not masters or any(master.level is Severity.BAD for master in masters):

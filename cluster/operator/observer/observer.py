@@ -13,6 +13,7 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.deployment.guarantees import NO_GOOD_COPY
 from sentrio.cluster.operator.deployment.hello import HELLO_CHANNEL
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.routers import RouterReport, fetch_routers
@@ -29,7 +30,7 @@ from sentrio.cluster.operator.observer.owner import ProcessOwner
 from sentrio.cluster.operator.observer.probes import get_integer, read_master
 from sentrio.cluster.operator.observer.reading import (
     arrange,
-    list_warnings,
+    list_sync_problems,
     read_node,
     read_router,
     read_sentinel,
@@ -362,6 +363,7 @@ class DeploymentObserver:
         promoted = {each.new for each in self._failovers if _now() - each.at < SETTLING_TIME}
         settled = [node for node in nodes if str(node.address) not in promoted]
         is_any_up = any(each.is_up and not self._describe_end(each.address) for each in routers)
+        problems = list_sync_problems(settled, self._nodes.probes)
         survey = Survey(
             routers=tuple(
                 read_router(each, is_any_up, self._describe_end(each.address)) for each in routers
@@ -370,7 +372,8 @@ class DeploymentObserver:
             sentinels=tuple(sorted(sentinels, key=lambda node: node.address)),
             failovers=tuple(self._failovers),
             is_cluster=bool(lines),
-            warnings=tuple(list_warnings(settled, self._nodes.probes)),
+            warnings=tuple(problem.text for problem in problems),
+            outages=tuple(each.text for each in problems if each.kind == NO_GOOD_COPY),
         )
         probes = self._sentinels.probes
         is_complete = len(probes) >= max(self.sentinels, 1) or self._has_no_sentinel

@@ -5,7 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from sentrio.cluster.operator.deployment.guarantees import find_sync_problems, read_sync_report
+from sentrio.cluster.operator.deployment.guarantees import (
+    SyncProblem,
+    find_sync_problems,
+    read_sync_report,
+)
 from sentrio.cluster.operator.deployment.routers import RouterReport
 from sentrio.cluster.operator.observer.probes import REFUSED, NodeProbe, ServerProbe, get_integer
 from sentrio.cluster.operator.observer.sentinels import SentinelProbe
@@ -84,13 +88,15 @@ def read_node(
     )
 
 
-def list_warnings(nodes: Sequence[NodeStatus], probes: Mapping[Address, NodeProbe]) -> list[str]:
+def list_sync_problems(
+    nodes: Sequence[NodeStatus], probes: Mapping[Address, NodeProbe]
+) -> list[SyncProblem]:
     """Return the problems of synchronous replication that these nodes report."""
     current = [node for node in nodes if node.guarantee]
     reports = {str(node.address): read_sync_report(probes[node.address].info) for node in current}
     names = [str(node.address) for node in current if node.role is ServerRole.MASTER]
     masters = {name: reports.pop(name) for name in names}
-    return [problem.text for problem in find_sync_problems(masters, reports)]
+    return find_sync_problems(masters, reports)
 
 
 def describe(probe: NodeProbe, silence: float | None, end: str = "") -> State:

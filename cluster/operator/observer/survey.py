@@ -159,6 +159,7 @@ class Survey:
     events: tuple[LogEvent, ...] = ()
     is_cluster: bool = False
     warnings: tuple[str, ...] = ()
+    outages: tuple[str, ...] = ()  # those of the warnings that only an operator can end
     routers: tuple[NodeStatus, ...] = ()
     obstacles: tuple[str, ...] = ()
 

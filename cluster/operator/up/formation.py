@@ -9,8 +9,10 @@ from typing import Final
 
 from sentrio.cluster.operator.cli.display import EventDisplay
 from sentrio.cluster.operator.deployment.errors import Failed
+from sentrio.cluster.operator.deployment.guarantees import UNAVAILABLE_STATES
 from sentrio.cluster.operator.deployment.local.plan import ClusterPlan
 from sentrio.cluster.operator.deployment.node_pool import NodePool, knows_all
+from sentrio.cluster.operator.deployment.topology import Topology
 from sentrio.cluster.operator.tool import forming
 from sentrio.cluster.operator.tool.membership import create
 from sentrio.cluster.operator.tool.move_options import MoveOptions
@@ -18,6 +20,8 @@ from sentrio.node.client.errors import ErrorReply
 
 RESUME_TIMEOUT_SECONDS: Final = 15.0
 """Seconds to wait until the nodes of a resumed cluster have connected to each other."""
+REJOIN_TIMEOUT_SECONDS: Final = 60.0
+"""Seconds to wait until a replica has taken over from a master that has lost its files."""
 
 FORMATION_NODE_TIMEOUT_MS: Final = 2000
 """A short `cluster-node-timeout` that speeds up forming a cluster with asynchronous replication.
@@ -25,8 +29,18 @@ Its nodes gossip changes within half of it, and serve clients only after it has 
 """
 
 
-async def form(pool: NodePool, plan: ClusterPlan, log: Callable[[str], None]) -> None:
+async def form(pool: NodePool, plan: ClusterPlan, folder: Path, log: Callable[[str], None]) -> None:
     """Form the cluster, unless the nodes already have one, in whatever state it is."""
+    members = [await pool.inspect(address) for address in plan.addresses]
+    known = [member.view.members().keys() for member in members]
+    running = {member.id for member in members}
+    if any(len(ids) == 1 for ids in known) and any(ids - running for ids in known):
+        log("A node has lost its files, and joins the cluster as a new one")
+        pool.entry = max(members, key=lambda member: len(member.view.members())).address
+        await pool.wait_for(_has_masters, "Not all shards have a master", REJOIN_TIMEOUT_SECONDS)
+        request = forming.FormRequest(plan.addresses, plan.replicas, folder)
+        await forming.form(pool, request, MoveOptions(), EventDisplay(log))
+        return
     topology = await pool.survey()
     whole = not topology.uncovered() and all(
         knows_all(member.view, topology.members) for member in topology.members.values()
@@ -45,6 +59,12 @@ async def form(pool: NodePool, plan: ClusterPlan, log: Callable[[str], None]) ->
     await create(pool, plan.addresses, plan.replicas, EventDisplay(log), min_masters=1)
     if not plan.sync_replication:
         await _set_node_timeout(pool, plan, plan.node_timeout)
+
+
+def _has_masters(topology: Topology) -> bool:
+    """Return whether all slots are served, which takes the sentinels if the nodes have any."""
+    states = [master.sync.state for master in topology.masters() if master.me.slots]
+    return not topology.uncovered() and set(states).isdisjoint(UNAVAILABLE_STATES)
 
 
 async def reshape(

@@ -282,7 +282,7 @@ class ClusterSupervisor:
             )
         is_resized = size["shards"] != plan.shards or RESIZING in size
         if not is_resized:
-            await form(self.pool, plan, self.log)
+            await form(self.pool, plan, self.folder, self.log)
         await self._adjust_sentinels()
         if is_resized:
             self.plan = replace(plan, shards=size["shards"])
