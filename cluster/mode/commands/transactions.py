@@ -89,9 +89,7 @@ class TransactionCommands(ClusterFamily):
                 obstacle = self._open_slots.note_request(request.locks)
             return Encoded(transactions.receive(ctx, request, obstacle))
         except (ValueError, IndexError) as error:
-            raise ReplyError(
-                f"ERR The transaction's request is malformed: {error}".encode()
-            ) from None
+            raise _refuse_malformed(error) from None
 
     @GROUP.command(
         "cluster|transaction_forget",
@@ -131,7 +129,7 @@ class TransactionCommands(ClusterFamily):
         try:
             return self._recovery.execute(ctx, argv[2].upper(), argv[3:])
         except (ValueError, IndexError) as error:
-            raise ReplyError(f"ERR The recovery's request is malformed: {error}".encode()) from None
+            raise _refuse_malformed(error) from None
 
     # Each question makes open transactions start again. The user of the nodes may always ask
     # (`node/acl/selector.py`).
@@ -156,3 +154,7 @@ class TransactionCommands(ClusterFamily):
             transactions.answer(slot, txid).encode()
             for slot, txid in zip(slots, argv[3::2], strict=True)
         ]
+
+
+def _refuse_malformed(error: Exception) -> ReplyError:
+    return ReplyError(f"ERR The transaction's request is malformed: {error}".encode())

@@ -20,6 +20,7 @@ from sentrio.cluster.mode.recovery.shard_rollback import ShardRollback
 from sentrio.cluster.mode.tasks import TaskComponent
 from sentrio.cluster.mode.transactions.scratch import ScratchEngine
 from sentrio.node.composition import DATA_GROUPS
+from sentrio.node.engine.component import MAX_IDLE_SECONDS
 from sentrio.node.engine.reply_marks import ACCESS_WRITE
 from sentrio.node.persistence.aof import ON
 from sentrio.node.persistence.aof_writer import NEVER
@@ -198,6 +199,9 @@ class RecoverySteps(TaskComponent):
         if self._work is not None:
             self._work.cancel()
         self._rollback = self._link = self._work = None
+
+    def idle_time(self) -> float:
+        return MAX_IDLE_SECONDS if self._rollback is None else 0.0
 
     def tick(self, now_ns: int) -> None:
         rollback = self._rollback
