@@ -177,6 +177,7 @@ def test_the_archiver_follows_the_nodes(tmp_path: Path) -> None:
     assert json.loads(done.stdout)[0] == ["cluster", "backup", "--follow", "s3://b/p"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("archive", ["", "s3://b/p"])
 def test_one_setting_starts_the_archiver(archive: str) -> None:
     compose = require_fetched(locate(CLIENTS["docker-compose"]))
