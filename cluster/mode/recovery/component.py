@@ -170,13 +170,14 @@ class CutRecovery(TaskComponent):
             with contextlib.suppress(Unavailable):
                 async with self._connect() as peers:
                     statuses = await gather(peers, Peer.fetch_status)
-                lacking = [
-                    status.durable_offset < wanted.setdefault(peer.node.name, status.offset)
-                    or status.gaps > 0
-                    for peer, status in zip(peers, statuses, strict=True)
-                    if status is not None
-                ]
-                if not any(lacking):
+                is_durable = True
+                for peer, status in zip(peers, statuses, strict=True):
+                    if status is not None:
+                        # A master that has lost the end of its log may never reach its old offset.
+                        offset = min(status.offset, wanted.get(peer.node.name, status.offset))
+                        wanted[peer.node.name] = offset
+                        is_durable &= status.durable_offset >= offset and not status.gaps
+                if is_durable:
                     self._durable_commits = commits
                     return
             await trio.sleep(FSYNC_POLL_SECONDS)
