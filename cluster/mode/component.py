@@ -227,7 +227,7 @@ class ClusterMode(Component, ClusterDriver):
             if not content:
                 raise
         else:
-            # Whoever resets a node, or copies its folder, leaves out the state file as well.
+            # An operator who resets or clones a node removes the state file as well.
             is_lost = self._server.files.length(self._config.path("sync-state-file")) is not None
             content = restore("it is missing or empty") if is_lost else b""
         return parse_state(content, self.now()) if content else None

@@ -70,7 +70,8 @@ MAX_REWRITE_DELAY_MINUTES: Final = 60
 TIMESTAMP_DIRECTIVES: Final = ("aof-timestamp-enabled", "sync-replication")
 """Each of these has the log's batches dated."""
 
-# The longest wait of a new base for `delay_base`. Nobody waits for an automatic rewrite.
+# How long `delay_base` may postpone the installation of a new base. An automatic rewrite gets more
+# time, because no operator is waiting for its end.
 MAX_BASE_DELAY_SECONDS: Final = 5.0
 MAX_AUTOMATIC_BASE_DELAY_SECONDS: Final = 600.0
 

@@ -1,4 +1,4 @@
-"""Keeps a damaged file under another name, for whoever wants to examine it."""
+"""Keeps a damaged file under another name, so that an operator can examine it."""
 
 from __future__ import annotations
 

@@ -19,7 +19,8 @@ from sentrio.node.client.codec import Reply
 POLL_SECONDS: Final = 0.005
 MAX_POLL_SECONDS: Final = 0.1
 KEEP_ALIVE_SECONDS: Final = COORDINATOR_TIMEOUT_MS / 4000
-LOCK_TIMEOUT_SECONDS: Final = 2.0  # for all shards. Those that are locked serve nobody meanwhile
+# The time to lock all shards is short, because clients of the locked shards wait meanwhile.
+LOCK_TIMEOUT_SECONDS: Final = 2.0
 NOTHING_TO_DO: Final = "no transaction across shards was incomplete"
 
 # Logs the decision. It gets the slots and the LSNs of the prepared parts, and PREPARE's last words.

@@ -55,7 +55,7 @@ class Peer:
         self._turn = trio.StrictFIFOLock()
 
     async def fetch_status(self) -> Status | None:
-        """Return the master's status, or None if it is a server without transactions."""
+        """Return the master's status, or None if it lacks the command, as Redis does."""
         try:
             return Status(*await self.call(STATUS))
         except Unavailable as error:

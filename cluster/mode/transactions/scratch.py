@@ -153,7 +153,7 @@ class ScratchEngine(KeyspaceObserver):
         return type(self._engine.call(self._session, command, argv)) is not Error
 
     def begin_replay(self) -> Engine:
-        """Return the engine, which from now on serves only to replay a log. Nothing expires."""
+        """Turn off events, logging and expiry for good, and return the engine to replay a log."""
         self.begin()
         self.keyspace.unobserve(self)
         self.keyspace.inhibit_expiry(APPLYING_MASTER_STREAM, True)
