@@ -140,16 +140,22 @@ class DamageWorkload:
         """Form the shard, write to it, and return its master."""
         shard = self.shard
         await shard.form()
-        master: Process = await shard.insist(shard.find_whole_master)
+        await shard.insist(shard.find_whole_master)
         await shard.insist(shard.check_sentinels)
+
+        async def write(key: bytes) -> None:
+            # A master whose snapshot fails hands its role over, so each write looks for the master.
+            await self._write(await shard.find_whole_master(), key)
+
         for _ in range(2):
             for key in KEYS:
-                await shard.insist(partial(self._write, master, key))
+                await shard.insist(partial(write, key))
             if self._draw.random() < 0.4:
                 for node in shard.nodes:
                     with contextlib.suppress(NotYet):
                         await shard.call(node, "BGREWRITEAOF")
                 await trio.sleep(self._draw.random() * shard.platform.timeout)
+        master: Process = await shard.insist(shard.find_whole_master)
         return master
 
     async def run(
