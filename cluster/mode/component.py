@@ -217,7 +217,7 @@ class ClusterMode(Component, ClusterDriver):
 
         Raises Corrupt, Locked and OSError.
         """
-        restore = partial(self.file.restore_copy, now=self._clock.wall(), warn=self._log.warning)
+        restore = partial(self.file.restore_copy, now=self._clock.wall(), log=self._log)
         try:
             content = self.file.open()
             if content:

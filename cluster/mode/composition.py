@@ -69,6 +69,7 @@ def install_mode(server: Server, node: NodeComponents) -> list[Component]:
     add_sealed_file(
         node.scrub, file.path, SEAL, cluster.saver.save_now, lambda: file.latest_version > 0
     )
+    add_sealed_file(node.scrub, file.copy_path, SEAL, cluster.saver.save_now, lambda: file.has_copy)
     engine.guards.add(STAGE_ROUTE, redirector.guard)
     queries = ClusterQueries(engine, cluster, redirector)
     node.telemetry.fields.append(queries.collect_info)
@@ -99,7 +100,7 @@ def install_mode(server: Server, node: NodeComponents) -> list[Component]:
         CompletionCommands(engine, completions),
         CoverageCommand(engine, cluster),
         cluster.sharing,
-        SharedSettings(server, cluster, node.access),
+        SharedSettings(server, cluster, node.access, node.scrub),
         SharedLibraries(cluster, node.functions),
         SettingsCommand(engine, cluster),
         RouterRegistry(engine, cluster),

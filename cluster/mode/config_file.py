@@ -47,7 +47,7 @@ from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.slots import find_ranges, parse_range
 from sentrio.node.system.checksums import ChecksumError, Seal
 from sentrio.node.system.files import Files, explain
-from sentrio.node.system.log import once_per_text
+from sentrio.node.system.log import Log, once_per_text
 from sentrio.node.system.replacement import Replacement, read_file, replace_file, restore_file
 from sentrio.node.system.set_aside import set_aside
 
@@ -291,7 +291,8 @@ class ClusterConfigFile:
         self._saved = 0  # version of the file's content; 0: from an earlier run
         self._base = 0  # the checksum of that content
         self._journal_path = f"{self.path}.notes"
-        self._copy_path = f"{self.path}.copy"
+        self.copy_path = f"{self.path}.copy"
+        self.has_copy = False  # this process has written it
         self._journal_fd = -1  # -1: there is no journal
         self._journaled = 0  # version of the last journal record
         self._journal_content = b""  # that content
@@ -327,21 +328,23 @@ class ClusterConfigFile:
         self._base = _checksum(content)
         return self._read_journal() or content
 
-    def restore_copy(self, fault: str, now: float, warn: Callable[[str], None]) -> bytes:
+    def restore_copy(self, fault: str, now: float, log: Log) -> bytes:
         """Replace the open file by its copy, and return the content, or b"" if there is none.
 
         ``fault`` says what is wrong with the file, and ``now`` is in Unix seconds. Raises OSError.
         """
         try:
-            found = read_file(self._copy_path, self._files)
+            found = read_file(self.copy_path, self._files)
             content = SEAL.check(found)
         except (OSError, ChecksumError):
             return b""
         if not SEAL.is_on(found):
             return b""
-        warn(f"{self.path} is damaged: {fault}. Its copy {self._copy_path} is used instead.")
+        log.damage(
+            f"{self.path} is damaged: {fault}", f"Its copy {self.copy_path} is used instead."
+        )
         if self._files.length(self.path):
-            set_aside(self.path, self._files, now, warn)
+            set_aside(self.path, self._files, now, log.warning)
         self.save(content, 1)
         return content
 
@@ -385,14 +388,16 @@ class ClusterConfigFile:
 
     def _update_copy(self, content: bytes) -> None:
         """Write the copy if the content names a catalog, and else remove it."""
+        self.has_copy = False
         try:
             if f" {CATALOG_VAR} ".encode() in content.rpartition(b"\nvars ")[2]:
-                replace_file(self._copy_path, SEAL.add(content), files=self._files)
-            elif self._files.length(self._copy_path) is not None:
-                self._files.remove(self._copy_path)
+                replace_file(self.copy_path, SEAL.add(content), files=self._files)
+                self.has_copy = True
+            elif self._files.length(self.copy_path) is not None:
+                self._files.remove(self.copy_path)
         except OSError as error:
             if self._warn is not None:
-                self._warn(f"Can't write {self._copy_path}: {explain(error)}")
+                self._warn(f"Can't write {self.copy_path}: {explain(error)}")
 
     # The journal.
 

@@ -105,7 +105,7 @@ class AofDirectory:
         self.manifest = Manifest(self.name)
         path = self.path_of(manifest_name(self.name))
         log = self._log
-        copy, self.synced = self.lengths.read(self.path)
+        copy, self.synced = self.lengths.read(self.path, log)
         try:
             found = restore_file(path, self._files, log.warning)
             self.manifest = parse_manifest(COMMENT_SEAL.check(found), self.name)
@@ -135,9 +135,10 @@ class AofDirectory:
             return
         if copy is None:
             raise DamagedFile(path, 0, fault)
-        log.warning(
-            f"{path} is damaged: {fault}. Its copy is used instead. To edit the file by hand, "
-            "delete the line with the checksum."
+        log.damage(
+            f"{path} is damaged: {fault}",
+            "Its copy is used instead. To edit the file by hand, delete the line with the "
+            "checksum.",
         )
         set_aside(path, self._files, self._clock.wall(), log.warning)
         self.manifest = copy

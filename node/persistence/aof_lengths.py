@@ -57,8 +57,11 @@ class SyncedLengths:
         self._last = ""
         self._length = 0
 
-    def read(self, folder: str) -> tuple[Manifest | None, dict[str, int]]:
-        """Return the copy of the manifest, if it is intact, and the lengths by file name."""
+    def read(self, folder: str, log: Log | None = None) -> tuple[Manifest | None, dict[str, int]]:
+        """Return the copy of the manifest, if it is intact, and the lengths by file name.
+
+        Damage is reported to ``log``.
+        """
         path = os.path.join(folder, self._name + SUFFIX)  # noqa: PTH118
         try:
             found = self._files.read_all(path)
@@ -70,7 +73,8 @@ class SyncedLengths:
         except FileNotFoundError:
             return None, {}
         except (OSError, ValueError, ManifestError) as error:
-            self._warn(f"{path} is damaged, and is written again: {error}")
+            if log is not None:
+                log.damage(f"{path} is damaged: {error}", "It is written again.")
             return None, {}
         with contextlib.suppress(ValueError):  # a power failure may have torn it
             *_, written_in, length = COMMENT_SEAL.check(found[:MARK_BYTES]).split()

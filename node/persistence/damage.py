@@ -27,11 +27,12 @@ class DamagedFile(LoadFailed):
         loss = "all data of this node"
         if lost_bytes is not None:
             loss = f"all changes that this node has logged from there on ({lost_bytes} bytes known)"
-        text = (
-            f"{path} is damaged at offset {offset}: {reason[:MAX_REASON_LENGTH]}. "
-            f"Without another copy, that loses {loss}."
-        )
-        super().__init__("".join(char if char.isprintable() else "?" for char in text))
+        text = f"{path} is damaged at offset {offset}: {reason[:MAX_REASON_LENGTH]}"
+        finding = "".join(char if char.isprintable() else "?" for char in text)
+        consequence = f"Without another copy, that loses {loss}."
+        super().__init__(f"{finding}. {consequence}")
+        self.finding = finding
+        self.consequence = consequence
         self.loses_all = lost_bytes is None
 
 

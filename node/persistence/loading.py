@@ -212,7 +212,7 @@ class Loading(Component):
 
         If so, it has the data before the damage, and the caller sets the files aside.
         """
-        self._log.warning(str(damage))
+        self._log.damage(damage.finding, damage.consequence)
         verdicts = [notify(damage) for notify in self.on_damage]
         if not any(verdicts) and not self._config.boolean("accept-damaged-files"):
             self._log.warning(

@@ -5,6 +5,7 @@ frames (:mod:`sentrio.node.replication.sync.frames`). A replica computes the sam
 reaches the frame, and so at the same offset. Only replicas with the capability ``scrub`` get any::
 
     SYNCFRAME SCRUB COUNT <keys without a deadline>
+    SYNCFRAME SCRUB LIBRARIES <checksum of the function libraries>
     SYNCFRAME SCRUB <database> [<key> <checksum> <cursor> <count> <number of names> <name> ...] ...
 
 The count reveals keys that only the replica has. Keys with a deadline are left out of it, since a
@@ -38,6 +39,8 @@ if TYPE_CHECKING:
     from sentrio.node.scrub.files import DataFiles
 
 COUNT: Final = b"COUNT"
+LIBRARIES: Final = b"LIBRARIES"
+MAX_LIBRARY_BYTES: Final = 1 << 20  # of more code in all, only the lengths are compared
 KEYS_PER_SCAN: Final = 64
 MAX_PART_ELEMENTS: Final = 128
 MAX_FRAME_WORDS: Final = 512  # that have been read for it
@@ -68,6 +71,13 @@ class Comparison:
     def _count_keys(self) -> bytes:
         return b"%d" % sum(db.count - db.volatile for db in self._keyspace.databases)
 
+    def _checksum_libraries(self) -> bytes:
+        texts = self._keyspace.libraries
+        is_small = sum(map(len, texts)) <= MAX_LIBRARY_BYTES
+        # Their order depends on the file that they were loaded from.
+        numbers = sorted(crc32(text) if is_small else len(text) for text in texts)
+        return _checksum([b"%d" % number for number in numbers])
+
     # On the master.
 
     def _list_replicas(self) -> list[Replica]:
@@ -95,6 +105,7 @@ class Comparison:
     async def _send_all(self) -> None:
         if await self._await_committed_data():
             self._send([COUNT, self._count_keys()])
+            self._send([LIBRARIES, self._checksum_libraries()])
         for index in [db.index for db in self._keyspace.databases if db.count]:
             await self._send_database(index)
 
@@ -161,6 +172,8 @@ class Comparison:
         return bool(difference)
 
     def _find_difference(self, words: list[bytes]) -> str:
+        if words[0] == LIBRARIES:
+            return "" if words[1] == self._checksum_libraries() else "the function libraries differ"
         if words[0] == COUNT:
             own = self._count_keys()
             if own == words[1]:

@@ -45,6 +45,7 @@ class Scrub(Component):
         self._is_running = False
         self._spent_ns = 0  # since the last pause
         self._scope = trio.CancelScope()  # of the current pass, and of the pause before it
+        server.log.on_damage = self.note_damage
         server.config.on_change(PACE, self._restart)
 
     def groups(self) -> Sequence[Group]:

@@ -93,10 +93,10 @@ class DataFiles:
         return " ".join(outcomes)
 
     def _report(self, path: str, fault: str) -> None:
-        text = f"{path} is damaged: {fault}"
-        self._scrub.note_damage(text)
         outcome = self.set_aside([path], "damaged")
-        self._server.log.warning(f"{text}. {outcome} The data are written again from memory.")
+        self._server.log.damage(
+            f"{path} is damaged: {fault}", f"{outcome} The data are written again from memory."
+        )
 
     async def _verify_manifest(self) -> None:
         directory = self._aof.directory

@@ -83,9 +83,8 @@ async def verify_small_file(
         with contextlib.suppress(OSError):
             replace_file(f"{path}.damaged", content, 0o600, server.files)
             outcome = f"It is set aside as {path}.damaged."
-        scrub.note_damage(f"{path} is damaged: {fault}")
-        server.log.warning(
-            f"{path} is damaged: {fault}. {outcome} It is written again from memory."
+        server.log.damage(
+            f"{path} is damaged: {fault}", f"{outcome} It is written again from memory."
         )
         try:
             rewrite()

@@ -65,11 +65,12 @@ class Log:
     path         the log file, opened for each line, so that it can be rotated; "": use `descriptor`
     role         the letter in each line; the component that knows the process's role sets it
     descriptor   the open file that is used without a path, standard output by default
+    on_damage    is told what `damage` logs, so that operators see it elsewhere too
 
     A line that cannot be written is dropped silently: a full disk must not stop the server.
     """
 
-    __slots__ = ("_clock", "_descriptor", "_facility", "level", "path", "role")
+    __slots__ = ("_clock", "_descriptor", "_facility", "level", "on_damage", "path", "role")
 
     def __init__(
         self,
@@ -86,6 +87,7 @@ class Log:
         self.level = LEVELS[level]
         self.path = path
         self.role = role
+        self.on_damage: Callable[[str], None] | None = None
 
     def set_level(self, name: str) -> None:
         """Set the lowest level that is written.
@@ -127,6 +129,12 @@ class Log:
     def warning(self, message: str) -> None:
         """Log what an operator should see."""
         self.write(WARNING, message)
+
+    def damage(self, finding: str, outcome: str) -> None:
+        """Log a damaged file. `finding` names it and the fault, and has no full stop."""
+        self.warning(f"{finding}. {outcome}")
+        if self.on_damage is not None:
+            self.on_damage(finding)
 
     def unexpected_error(self, place: str, trace: str) -> None:
         """Log a bug that the server survives. `place` is a phrase such as "the cluster bus"."""

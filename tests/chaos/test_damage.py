@@ -109,3 +109,28 @@ def test_without_a_good_copy_all_tools_name_the_file_and_the_remedy(tmp_path: Pa
             assert "operator" in info(client, "replication")["sync_last_loss"]
     finally:
         sentrio("down", "--dir", folder)
+
+
+def test_without_most_sentinels_state_all_tools_name_the_remedy(tmp_path: Path) -> None:
+    folder, port = tmp_path / "cluster", free_port_range(3)
+    up = ("up", "--wait", "--dir", folder, "--port", port, "--shards", 1, "--replicas", 1)
+    try:
+        code, output = sentrio(*up)
+        assert code == 0, output
+        with Client(("127.0.0.1", port)) as client:
+            assert client("SET", "kept", "1") == OK
+        assert sentrio("down", "--dir", folder)[0] == 0
+        for file in sorted(folder.glob("sentinel-*/sentinel.conf"))[:2]:
+            file.write_text(file.read_text().replace("sync-voter ", "sync-voter 0"))
+        for words in (up, ("status", port), ("cluster", "check", port)):
+            code, output = sentrio(*words)
+            assert code != 0, output
+            assert "All keys are served" not in output
+            assert re.search(r"lost their state.* -p \d+ FAILOVER ACCEPT-LOSS", output), output
+        named = int(re.findall(r"(\d+) FAILOVER ACCEPT-LOSS", output)[0])
+        with Client(("127.0.0.1", named)) as client:
+            assert client("FAILOVER", "ACCEPT-LOSS") == OK
+            wait_until(lambda: client("GET", "kept") == b"1", "the shard's service")
+            wait_until(lambda: info(client, "replication")["sync_sentinels_ok"] == "3", "voters")
+    finally:
+        sentrio("down", "--dir", folder)

@@ -433,6 +433,9 @@ def test_a_pattern_selects_the_keys(
     assert archive.restore(node, time, "--match", "cart:*", "--flush").code == 2
     outcome = expect(archive.restore(node, time, "--match", "cart:*", "--replace"))
     assert "left out" not in outcome.stderr
+    assert "No key matches" not in outcome.stderr
+    outcome = expect(archive.restore(node, time, "--match", "cart", "--replace"))
+    assert 'No key matches the pattern "cart"' in outcome.stderr
     assert node.call("MGET", "cart:1", "order:1") == ["old", "new"]
     assert node.call("FUNCTION", "LIST") == []
 

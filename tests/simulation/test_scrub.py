@@ -25,6 +25,7 @@ LOGGING: Final = ("--appendonly", "yes", "--save", "", "--repl-diskless-sync-del
 NUMBERS: Final = [str(number) for number in range(600)]
 PAIRS: Final = [word for number in NUMBERS for word in (number, number)]
 FAR: Final = "4000000000000"  # in Unix milliseconds
+LIBRARY: Final = "#!lua name=bank\nredis.register_function('fee', function() return 1 end)"
 DATA: Final = [
     ("SETRANGE", "string", str(3 * MAX_PART_BYTES), "end"),
     ("SET", "volatile", "1", "PXAT", FAR),
@@ -34,10 +35,13 @@ DATA: Final = [
     ("HPEXPIREAT", "hash", FAR, "FIELDS", "1", "7"),
     ("ZADD", "zset", *PAIRS),
     *(("XADD", "stream", f"{number}-1", "field", number) for number in NUMBERS),
+    ("XGROUP", "CREATE", "stream", "workers", "0"),
+    ("XREADGROUP", "GROUP", "workers", "ann", "STREAMS", "stream", ">"),
+    ("FUNCTION", "LOAD", LIBRARY),
     ("PFADD", "visitors", *NUMBERS),
     ("JSON.SET", "document", "$", '{"balance": 1000}'),
 ]
-# Each changes a late part of its key, and none the key's length.
+# By what the finding names. Each changes a late part of its key, and none the key's length.
 DIFFERENCES: Final[dict[str, list[tuple[str, ...]]]] = {
     "string": [("SETRANGE", "string", str(2 * MAX_PART_BYTES), "x")],
     "volatile": [("PEXPIREAT", "volatile", "4000000000001")],
@@ -46,6 +50,10 @@ DIFFERENCES: Final[dict[str, list[tuple[str, ...]]]] = {
     "hash": [("HSET", "hash", "590", "x")],
     "zset": [("ZINCRBY", "zset", "0.5", "590")],
     "stream": [("XDEL", "stream", "590-1")],
+    "stream: acknowledged": [("XACK", "stream", "workers", "590-1")],
+    "stream: claimed": [("XCLAIM", "stream", "workers", "bob", "0", "590-1")],
+    "stream: rewound": [("XGROUP", "SETID", "stream", "workers", "590-1")],
+    "libraries": [("FUNCTION", "LOAD", "REPLACE", LIBRARY.replace("1", "9"))],
     "visitors": [("PFADD", "visitors", "a", "b", "c")],
     "document": [("JSON.SET", "document", "$.balance", "9000")],
     "is missing": [("DEL", "volatile")],
@@ -93,7 +101,7 @@ async def test_a_replica_that_differs_sets_its_log_aside_and_resyncs(
         await until(lambda: replica.full_syncs > 1 and is_settled(master, replica))
         stats = read_stats(replica)
         assert stats["scrub_divergences"] == "1"
-        assert expected in stats["scrub_last_finding"]
+        assert expected.partition(":")[0] in stats["scrub_last_finding"]
         assert describe_data(replica.keyspace) == describe_data(master.keyspace)
         assert any(".incr.aof.diverged-" in name for name in replica.disk.names)
 
@@ -110,6 +118,8 @@ async def test_other_encodings_expiry_and_concurrent_writes_are_no_difference(
         while read_stats(master)["scrub_in_progress"] == "1":
             master.command("RPUSH", "list", *NUMBERS)  # faster than the scrub reads
             master.command("HINCRBY", "hash", "1", "1")
+            master.command("XAUTOCLAIM", "stream", "workers", "bob", "0", "0", "COUNT", "5")
+            master.command("XTRIM", "stream", "MAXLEN", "~", "500")
             master.command("SET", "brief", "1", "PX", "2")
             await trio.sleep(0.003)
         sent = read_stats(master)["scrub_compared_parts"]
@@ -190,3 +200,46 @@ def test_the_state_files_of_a_cluster_are_repaired() -> None:
         assert find_damage(bytes(sentinel.disk.names[CONFIG_FILE].content)) is None
 
     play(SyncCluster, "everysec", scenario, scrubs=True)
+
+
+@pytest.mark.parametrize("ending", ["nodes.conf.copy", "nodes.conf.settings"])
+def test_the_companions_of_the_cluster_file_are_repaired(ending: str) -> None:
+    async def scenario(cluster: SyncCluster) -> None:
+        node = cluster.homes[TAGS[0]][0]
+        assert isinstance(node, Machine)
+        await share_a_setting(cluster)
+        name = damage(node, ending)
+        await trio.sleep(10)  # several passes
+        stats = parse_info(await cluster.call(node, "INFO", "stats"))
+        assert stats["scrub_damaged_files"] == "1"
+        assert name in stats["scrub_last_finding"]
+
+    play(SyncCluster, "everysec", scenario, scrubs=True)
+
+
+@pytest.mark.parametrize(
+    "ending", ["incr.aof", ".manifest", ".synced", "sync-state.json", "nodes.conf", ".settings"]
+)
+def test_damage_that_is_found_at_the_start_is_a_finding(ending: str) -> None:
+    async def scenario(cluster: SyncCluster) -> None:
+        node = cluster.homes[TAGS[0]][1]
+        assert isinstance(node, Machine)
+        await share_a_setting(cluster)
+        node.crash(power=False)
+        name = damage(node, ending, zero if ending == ".synced" else flip)
+        node.start()
+        await until(lambda: node.ready)
+        stats = parse_info(await cluster.call(node, "INFO", "stats"))
+        assert (stats["scrub_damaged_files"], stats["scrub_passes"]) == ("1", "0")
+        assert f"{name} is damaged" in stats["scrub_last_finding"]
+
+    play(SyncCluster, "everysec", scenario)
+
+
+async def share_a_setting(cluster: SyncCluster) -> None:
+    """Have the nodes write all their files, and wait until those no longer change."""
+    master = cluster.homes[TAGS[0]][0]
+    await cluster.call(master, "SET", TAGS[0] + b"note", "x" * 1000)
+    assert cluster.router is not None
+    await cluster.order(cluster.router, "CONFIG", "SET", "slowlog-max-len", "77")
+    await trio.sleep(5)

@@ -13,12 +13,14 @@ import json
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine.catalog.definitions import DIRECTIVE, USER, Key
+from sentrio.node.scrub.small_files import add_sealed_file
 from sentrio.node.system.checksums import COMMENT_SEAL
 from sentrio.node.system.files import explain
 from sentrio.node.system.replacement import read_file, replace_file
 from sentrio.node.system.set_aside import set_aside
 
 if TYPE_CHECKING:
+    from sentrio.node.scrub.component import Scrub
     from sentrio.node.server.server import Server
 
 SUFFIX: Final = ".settings"  # appended to `cluster-config-file`
@@ -40,6 +42,7 @@ class Baseline:
         self._overridden: dict[Key, int] = {}  # the stamps of the entries that an edit overrides
         self._is_dirty = False
         self._was_damaged = False
+        self._has_file = False  # that this process has read or written
 
     @property
     def has_users(self) -> bool:
@@ -57,16 +60,26 @@ class Baseline:
                     self._stamps[key] = int(stamp)
                     if was_edited or self._checksum(self._started, key) not in checksums:
                         self._overridden[key] = int(stamp)
+            self._has_file = True
         except FileNotFoundError:
             pass
         except (OSError, ValueError, TypeError, AttributeError) as error:
-            server.log.warning(
-                f"Ignoring {self._path}, which cannot be read: {error}. The cluster's shared "
-                "settings override any edits of this node's configuration since its last run."
+            server.log.damage(
+                f"{self._path} is damaged: {error}",
+                "The cluster's shared settings override any edits of this node's configuration "
+                "since its last run.",
             )
             set_aside(self._path, server.files, server.clock.wall(), server.log.warning)
             self._was_damaged = True
         return dict(self._overridden)
+
+    def add_to(self, scrub: Scrub) -> None:
+        """Have the scrub verify the file."""
+        add_sealed_file(scrub, self._path, COMMENT_SEAL, self._rewrite, lambda: self._has_file)
+
+    def _rewrite(self) -> None:
+        self._is_dirty = True
+        self.save()
 
     def record(self, stamps: dict[Key, int]) -> None:
         """Record the stamps of the catalog's directives and users."""
@@ -94,6 +107,7 @@ class Baseline:
         try:
             content = COMMENT_SEAL.add(json.dumps(rows).encode())
             replace_file(self._path, content, 0o600, self._server.files)
+            self._has_file = True
         except OSError as error:
             self._server.log.warning(f"Cannot write {self._path}: {explain(error)}")
 

@@ -39,6 +39,7 @@ from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
 if TYPE_CHECKING:
     from sentrio.cluster.mode.component import ClusterMode
     from sentrio.node.engine.session import Session
+    from sentrio.node.scrub.component import Scrub
     from sentrio.node.server.server import Server
     from sentrio.node.services.access.commands import AccessControl
 
@@ -53,12 +54,15 @@ REQUIREPASS: Final = DIRECTIVE, b"requirepass"
 class SharedSettings(Component):
     """Records the changes of routers' clients, and applies those in the catalog."""
 
-    def __init__(self, server: Server, cluster: ClusterMode, access: AccessControl) -> None:
+    def __init__(
+        self, server: Server, cluster: ClusterMode, access: AccessControl, scrub: Scrub
+    ) -> None:
         super().__init__(server.engine)
         self._server = server
         self._cluster = cluster
         self._sharing = cluster.sharing
         self._access = access
+        self._scrub = scrub
         self._stamps: dict[Key, int] = {}  # of the entries that need not be applied again
         self._reviewed = -1  # the version of the definitions that has been applied
         self._refusing_until_ns = 0
@@ -81,6 +85,7 @@ class SharedSettings(Component):
                 )
         self._baseline = Baseline(self._server, self._cluster.state.myself.name)
         self._stamps = self._baseline.load()
+        self._baseline.add_to(self._scrub)
         # A node that joins later has no record of the edit, and would get the former password.
         self._removals = [
             Proposal(key, stamp, None, stamp)

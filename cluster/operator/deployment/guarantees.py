@@ -26,11 +26,15 @@ ACTING_STATES: Final = ("serving", "handing-over", "read-only", "stalled")
 UNAVAILABLE: Final = "sync-unavailable"
 WAITING: Final = "sync-waiting"
 NO_GOOD_COPY: Final = "no-good-copy"
+LOST_VOTERS: Final = "lost-voters"
 DAMAGED: Final = "damaged-files"
 SOLE_MEMBER: Final = "sole-member"
 VOTERS: Final = "sync-voters"
 LOSS: Final = "sync-loss"
 MIXED: Final = "asynchronous"
+
+STOPS: Final = (NO_GOOD_COPY, LOST_VOTERS)
+"""The outages that only an operator can end."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,11 +45,13 @@ class SyncReport:
     guarantee: str = ASYNCHRONOUS
     shard: str = ""
     epoch: int = 0
+    master_epoch: int = 0
     members: tuple[str, ...] = ()
     is_member: bool = False
     is_eligible: bool = False
     voters: int = 0
     voters_ok: int = 0
+    has_lost_voters: bool = False
     async_replicas: int = 0
     waiting_for: tuple[str, ...] = ()
     last_loss: str = ""
@@ -104,11 +110,13 @@ def read_sync_report(info: Mapping[str, str]) -> SyncReport:
         ASYNCHRONOUS if guarantee == "none" else guarantee,
         shard=info.get("sync_shard", ""),
         epoch=int(info.get("sync_epoch", 0)),
+        master_epoch=int(info.get("sync_master_epoch", 0)),
         members=_split(info.get("sync_members", "")),
         is_member=info.get("sync_member") == "1",
         is_eligible=info.get("sync_eligible") == "1",
         voters=int(info.get("sync_sentinels", 0)),
         voters_ok=int(info.get("sync_sentinels_ok", 0)),
+        has_lost_voters=info.get("sync_sentinels_lost") == "1",
         async_replicas=int(info.get("sync_async_replicas", 0)),
         waiting_for=_split(info.get("sync_waiting_for", "")),
         last_loss=info.get("sync_last_loss", ""),
@@ -133,7 +141,7 @@ class SyncProblem(NamedTuple):
     @property
     def is_outage(self) -> bool:
         """Whether the shard refuses requests, and is not merely more vulnerable."""
-        return self.kind in (UNAVAILABLE, WAITING, NO_GOOD_COPY)
+        return self.kind in (UNAVAILABLE, WAITING, *STOPS)
 
 
 def find_sync_problems(
@@ -149,6 +157,11 @@ def find_sync_problems(
         return []
     problems = [_explain_damage(name, reports) for name, each in reports.items() if each.damage]
     stopped = {report.shard for report in reports.values() if report.lacks_good_copy}
+    serving = {report.shard for report in masters.values() if report.state == "serving"}
+    for name, report in reports.items():
+        if report.has_lost_voters and report.shard not in serving | stopped:
+            stopped.add(report.shard)
+            problems.append(_explain_lost_voters(name, reports))
     # While a node returns, it waits for the others, too. That matters only without a master.
     settled = {report.shard for report in masters.values() if report.state in ACTING_STATES}
     for name, report in reports.items():
@@ -173,14 +186,33 @@ def _explain_damage(name: str, reports: Mapping[str, SyncReport]) -> SyncProblem
         return SyncProblem(DAMAGED, name, text)
     shard = {node: each for node, each in reports.items() if each.shard == report.shard}
     best = max(shard, key=lambda node: (shard[node].offset, not shard[node].damage))
-    host, _, port = best.split(maxsplit=1)[0].rpartition(":")  # an ID may follow the address
     text = (
         f"The shard of {name} has stopped, because no node provably has all acknowledged writes. "
         f"{report.damage} {best} has the most data, up to offset {shard[best].offset}. To go on "
         "with those, and lose any later writes, perhaps also parts of transactions across shards: "
-        f"redis-cli -h {host.strip('[]')} -p {port} FAILOVER ACCEPT-LOSS"
+        f"{_format_acceptance(best)}"
     )
     return SyncProblem(NO_GOOD_COPY, name, text)
+
+
+def _explain_lost_voters(name: str, reports: Mapping[str, SyncReport]) -> SyncProblem:
+    shard = {node: each for node, each in reports.items() if each.shard == reports[name].shard}
+    # A replaced master may have a greater offset, from writes that were never acknowledged.
+    best = max(shard, key=lambda node: (shard[node].master_epoch, shard[node].offset))
+    text = (
+        f"The shard of {name} has stopped, because most sentinels have lost their state, and "
+        f"cannot tell which node has all acknowledged writes. Of the nodes that answer, {best} has "
+        f"the newest data, up to offset {shard[best].offset}. Any later writes would be lost, so "
+        "start all nodes and sentinels first. To go on with those data: "
+        f"{_format_acceptance(best)}"
+    )
+    return SyncProblem(LOST_VOTERS, name, text)
+
+
+def _format_acceptance(name: str) -> str:
+    """Return the command line that makes a node the master, whatever it lacks."""
+    host, _, port = name.split(maxsplit=1)[0].rpartition(":")  # an ID may follow the address
+    return f"redis-cli -h {host.strip('[]')} -p {port} FAILOVER ACCEPT-LOSS"
 
 
 def _examine(name: str, report: SyncReport) -> dict[str, str]:
@@ -225,6 +257,12 @@ def _examine(name: str, report: SyncReport) -> dict[str, str]:
 
 def _explain_voters(name: str, report: SyncReport) -> str:
     """Return what it means that some of a master's voters do not answer, and what would help."""
+    if report.has_lost_voters:
+        return (
+            f"Most sentinels have lost the in-sync set of {name}, so no failed node can be "
+            "replaced. Start all sentinels, and make them voters again, which loses nothing while "
+            f"this master serves: {_format_acceptance(name)}"
+        )
     text = (
         f"Only {report.voters_ok} of the {report.voters} sentinels that store the in-sync set of "
         f"{name} answer it."

@@ -83,14 +83,17 @@ def assess(survey: Survey) -> Health:
     ]
     slots = survey.uncovered
     masters = [master for master in survey.masters if master.slots or not survey.is_cluster]
-    if slots or not masters or any(master.level is Severity.BAD for master in masters):
+    is_stopped = bool(survey.outages) or any(master.level is Severity.BAD for master in masters)
+    if slots or not masters or is_stopped:
         summary = f"{slots:,} slots have no master." if slots else "A master does not serve."
         return Health(DOWN, Severity.BAD, f"{summary} Some keys are unavailable.", problems)
+    is_starting = any(master.state in (LOADING, "starting") for master in masters)
+    service = "A master does not serve yet, and" if is_starting else "All keys are served, but"
     if survey.obstacles:
-        summary = "All keys are served, but a failover could not succeed right now."
+        summary = f"{service} a failover could not succeed right now."
         return Health(NO_FAILOVER, Severity.BAD, summary, problems)
     if problems:
-        summary = "All keys are served, but something needs attention."
+        summary = f"{service} something needs attention."
         return Health(DEGRADED, Severity.TRANSIENT, summary, problems)
     guarantees = {master.guarantee for master in survey.masters} - {""}
     summary = "All servers are up."

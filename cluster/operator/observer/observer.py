@@ -13,7 +13,7 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.guarantees import NO_GOOD_COPY
+from sentrio.cluster.operator.deployment.guarantees import STOPS
 from sentrio.cluster.operator.deployment.hello import HELLO_CHANNEL
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.routers import RouterReport, fetch_routers
@@ -373,7 +373,7 @@ class DeploymentObserver:
             failovers=tuple(self._failovers),
             is_cluster=bool(lines),
             warnings=tuple(problem.text for problem in problems),
-            outages=tuple(each.text for each in problems if each.kind == NO_GOOD_COPY),
+            outages=tuple(each.text for each in problems if each.kind in STOPS),
         )
         probes = self._sentinels.probes
         is_complete = len(probes) >= max(self.sentinels, 1) or self._has_no_sentinel

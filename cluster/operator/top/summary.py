@@ -43,7 +43,9 @@ def format_summary(survey: Survey, width: int) -> list[Text]:
     if problems:
         lines += [Text(), *map(Text, textwrap.wrap(health.summary, width))]
     for problem in problems[:MAX_PROBLEMS]:
-        wrapped = textwrap.wrap(problem, width, initial_indent="- ", subsequent_indent="  ")
+        wrapped = textwrap.wrap(
+            problem, width, initial_indent="- ", subsequent_indent="  ", break_on_hyphens=False
+        )
         lines += map(Text, wrapped)
     if len(problems) > MAX_PROBLEMS:
         lines.append(Text(f"- and {len(problems) - MAX_PROBLEMS} more, which `sentrio top` shows"))

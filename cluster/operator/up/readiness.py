@@ -15,7 +15,7 @@ from sentrio.cluster.operator.deployment.diagnosis import (
     diagnose_guarantees,
 )
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.guarantees import NO_GOOD_COPY, UNAVAILABLE_STATES
+from sentrio.cluster.operator.deployment.guarantees import STOPS, UNAVAILABLE_STATES
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.sentinels import (
     ReportedCluster,
@@ -134,7 +134,7 @@ async def find_readiness_problem(
     """
     try:
         topology = await pool.survey()
-        stops = [each.text for each in diagnose_guarantees(topology) if each.kind == NO_GOOD_COPY]
+        stops = [each.text for each in diagnose_guarantees(topology) if each.kind in STOPS]
         if stops:
             return "\n".join(stops), True
         found = check_nodes(topology, await pool.fetch_link_states(topology))

@@ -61,6 +61,8 @@ from sentrio.node.client.address import LOOPBACK, Address
 from sentrio.node.client.errors import Unreachable
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET
 
+STOP_SECONDS: Final = 2.0
+"""How long other shards get to report that they need an operator too, once one has."""
 READY_TIMEOUT_SECONDS: Final = 60.0
 """Seconds that a formed cluster may take until it is ready."""
 POLL_INTERVAL_SECONDS: Final = 0.05
@@ -198,7 +200,9 @@ class ClusterSupervisor:
                     return self._describe_end(process)
             began = trio.current_time()
             problem, is_final = await find_readiness_problem(self.pool, self.sentinels)
-            if not problem or is_final or trio.current_time() > deadline:
+            if is_final:
+                deadline = min(deadline, began + STOP_SECONDS)
+            if not problem or trio.current_time() > deadline:
                 return problem
             await pause_polling(began, POLL_INTERVAL_SECONDS)
 

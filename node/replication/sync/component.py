@@ -190,9 +190,9 @@ class SyncReplication(Component):
             self._feed.follow_log()
         state = state or SavedState(generate_id(random))
         if self._aof.was_missing and not self._is_loaded and state.had_aof and not state.damage:
-            damage = str(DamagedFile(self._aof.directory.path, 0, "The log is missing"))
-            self._server.log.warning(damage)
-            state.note_damage(damage)
+            damage = DamagedFile(self._aof.directory.path, 0, "The log is missing")
+            self._server.log.damage(damage.finding, damage.consequence)
+            state.note_damage(str(damage))
         self.machine = SyncMachine(state, self._read_settings(), loaded, self, random, self.now())
         self.save()
 

@@ -67,13 +67,15 @@ class StateFile:
         except ValueError as error:
             fault = str(error)
         server = self._server
-        damage = (
-            f"{self.path} is damaged at offset 0: {fault}. This node keeps its data, but cannot "
-            "prove that they have all acknowledged writes."
+        finding = f"{self.path} is damaged at offset 0: {fault}"
+        outcome = (
+            "This node keeps its data, but cannot prove that they have all acknowledged writes."
         )
-        server.log.warning(damage)
+        server.log.damage(finding, outcome)
         set_aside(self.path, self._files, server.clock.wall(), server.log.warning)
-        state = SavedState(generate_id(server.engine.keyspace.random), damage=damage)
+        state = SavedState(
+            generate_id(server.engine.keyspace.random), damage=f"{finding}. {outcome}"
+        )
         self.save(state)
         return state
 

@@ -28,6 +28,8 @@ from sentrio.node.types.stream.value import Stream
 
 OBJECT_TYPE: Final = 6
 """Redis's object type number, which is mixed into the digest."""
+MAX_COMPARED_GROUPS: Final = 16
+"""Of a stream with more consumer groups, the scrub compares only their number."""
 
 
 def load(source: RdbInput, rdb_type: int, limits: Limits) -> ValueReader:
@@ -127,6 +129,17 @@ def read_part(value: Stream, part: Part) -> list[bytes]:
         words += [format_id(entry.id), *entry.words]
     if entries and entries[-1].id < value.last_id:
         part.next_cursor = entries[-1].id + 1
+    words.append(b"%d" % len(value.groups))
+    if len(value.groups) <= MAX_COMPARED_GROUPS:
+        for name in sorted(value.groups):
+            group = value.groups[name]
+            words += [name, format_id(group.last_id)]
+            # Copies may differ in the times and counts of deliveries, and in pending entries that
+            # have been deleted, which a log of plain commands cannot restore.
+            for index, entry in enumerate(entries):
+                pending = group.pending.get(entry.id)
+                if pending is not None:
+                    words += [b"%d" % index, pending.owner or b""]
     return words
 
 

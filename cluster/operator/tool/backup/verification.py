@@ -36,6 +36,7 @@ from sentrio.node.persistence.loading import check_end
 from sentrio.node.protocol import pattern as patterns
 from sentrio.node.protocol.resp import ReplyError
 from sentrio.node.protocol.slots import ALL_SLOTS
+from sentrio.node.protocol.words import quote
 from sentrio.node.rdb.format import RdbError
 from sentrio.node.rdb.reader import RdbReader, Record
 from sentrio.node.replication.payload import MARK_LENGTH
@@ -168,6 +169,11 @@ async def verify(paths: Sequence[Path], display: Display, pattern: bytes | None 
             await file.verify(meter)
     _resolve_duplicates(contents.files)
     _describe(contents, display)
+    if pattern is not None and not contents.keys:
+        display.warn(
+            f"No key matches the pattern {quote(pattern).decode()}, so there is nothing to "
+            "restore. A pattern must match the whole key, as with KEYS."
+        )
     return contents
 
 

@@ -213,6 +213,11 @@ class SyncMachine:
         )
 
     @property
+    def has_lost_voters(self) -> bool:
+        """Whether most voters have lost their votes, so that only an operator can replace them."""
+        return self.has_members and self._proposer.has_lost_voters()
+
+    @property
     def is_fenced(self) -> bool:
         """Whether this node must not follow any master, because it may be promoted."""
         own = self._proposer.own
@@ -620,6 +625,11 @@ class SyncMachine:
             return (
                 f"{self.state.damage} Start the other nodes of {self.shard}. If none has all "
                 "acknowledged writes, send FAILOVER ACCEPT-LOSS to the one with the best data."
+            )
+        if self.has_lost_voters:
+            return (
+                f"most sentinels have lost the in-sync set of {self.shard}. Start all sentinels "
+                "and nodes, and send FAILOVER ACCEPT-LOSS to the node with the best data."
             )
         record = self.record
         voters = len(self.settings.sentinels if record is None else record.voters)

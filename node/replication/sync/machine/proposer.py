@@ -136,6 +136,14 @@ class Proposer(Generic[D, R]):
         answered = {response.voter for response in self._list_responses(since)}
         return len(answered if self.base is None else answered.intersection(self.base.voters))
 
+    def has_lost_voters(self) -> bool:
+        """Return whether so many sentinels have other IDs now that the rest are no majority."""
+        if self.base is None:
+            return False
+        voters = self.base.voters
+        replaced = sum(response.voter not in voters for response in self._list_responses())
+        return replaced > 0 and 2 * (len(self.sentinels) - replaced) <= len(voters)
+
 
 class RecordProposer(Proposer[Record, VoteResponse]):
     """The decision on a shard's next record. The responses also report on the shard's nodes."""

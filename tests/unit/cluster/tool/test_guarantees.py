@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from sentrio.cluster.operator.deployment.guarantees import (
@@ -27,6 +29,8 @@ def report(**changes: str) -> SyncReport:
         (report(sentinels_ok="2"), "replicas", "sync-voters", "correct sync-sentinels"),
         (report(sentinels_ok="2"), "replicas", "sync-voters", "still a majority"),
         (report(sentinels_ok="1"), "replicas", "sync-voters", "ACCEPT-LOSS"),
+        (report(sentinels_ok="1", sentinels_lost="1"), "replicas", "sync-voters", "-h a -p 1"),
+        (report(state="stalled", sentinels_lost="1"), "no-writes", "lost-voters", "-h a -p 1"),
         (report(async_replicas="1"), "replicas", "asynchronous", "replica-priority 0"),
         (report(last_loss="writes may be lost"), "replicas", "sync-loss", "appendfsync always"),
         (report(state="stalled"), "no-writes", "sync-unavailable", "Start that replica"),
@@ -46,6 +50,17 @@ def test_problems(master: SyncReport, guarantee: str, kind: str, remedy: str) ->
 
 def test_a_deployment_that_is_asynchronous_throughout_has_no_problem() -> None:
     assert find_sync_problems({"a:1": REDIS}, {"b:1": REDIS}) == []
+
+
+def test_without_voters_the_node_with_the_newest_data_is_named() -> None:
+    lost = report(state="starting", sentinels_lost="1")
+    replaced = replace(lost, master_epoch=1, offset=900)
+    others = {
+        "b:1": replace(lost, master_epoch=2, offset=700),
+        "c:1": replace(lost, master_epoch=2, offset=800),
+    }
+    (problem,) = find_sync_problems({"a:1": replaced}, others)
+    assert problem.text.endswith("-h c -p 1 FAILOVER ACCEPT-LOSS")
 
 
 def test_waiting_replicas_are_reported_once_and_only_without_a_master() -> None:

@@ -53,3 +53,8 @@ def test_many_shards_fit_on_a_screen_with_the_faulty_ones() -> None:
     assert lines[0].startswith("Down: 64 shards")
     assert sum(line.endswith("down") and line.startswith("127") for line in lines) == 7
     assert "1,792 slots have no master. Some keys are unavailable." in lines
+
+
+def test_keys_are_not_called_served_while_their_master_starts() -> None:
+    survey = change(make_cluster(), 7000, state="starting", level=Severity.TRANSIENT)
+    assert assess(survey).summary.startswith("A master does not serve yet")
