@@ -388,6 +388,59 @@ def test_a_second_power_cut_during_the_recovery(victim: int, attribute: str) -> 
     run(scenario)
 
 
+def test_a_shard_may_take_long_to_prepare_its_rollback() -> None:
+    """A key of a million elements takes seconds, in each attempt."""
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        first, second = scene.cluster.shards
+        await client.call(*OPENING)
+        await sync_disks(first, second)
+        await client.pipeline(TRANSFER)
+        await trio.sleep(0.3)
+        crash(first, power=True)
+        master, replica = list_nodes(second)
+        participant = get_participant(master)
+        # The reply to PREPARE waits for the replica, and the coordinator's next request for that.
+        await scene.cluster.call(master, "CONFIG", "SET", "sync-replica-timeout", 10_000)
+        happened = scene.cluster.when(
+            master, lambda: bool(participant.prepared), lambda: replica.hold_up(2, "runnable")
+        )
+        await recover(scene)
+        assert happened.is_set()
+        assert participant.aborted == 0
+        assert await read(client, "{b}x", "{a}x") == [b"100", b"100"]
+
+    run(scenario)
+
+
+def test_the_coordinator_may_take_long_to_restore_its_keys() -> None:
+    """A key of a million elements holds it up for seconds, in each attempt."""
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        first, second = scene.cluster.shards
+        await client.call(*OPENING)
+        await sync_disks(first, second)
+        await client.pipeline(TRANSFER)
+        await trio.sleep(0.3)
+        crash(first, power=True)
+        participant = get_participant(second[0])
+
+        def hold_up() -> None:
+            for node in list_nodes(first):
+                node.hold_up(1.8, "runnable")
+
+        def has_changes() -> bool:
+            return any(part.changes for part in participant.parts.values())
+
+        happened = scene.cluster.when(second[0], has_changes, hold_up)
+        await recover(scene)
+        assert happened.is_set()
+        assert participant.aborted == 0
+        assert await read(client, "{b}x", "{a}x") == [b"100", b"100"]
+
+    run(scenario)
+
+
 def test_malformed_steps_are_refused() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         commit = b"*3\r\n$1\r\nt\r\n$1\r\n1\r\n$1\r\nx\r\n"

@@ -93,6 +93,7 @@ REFUSED: Final = b"+REFUSED\r\n"  # a step may not run. Its error follows the ea
 IS_PREPARED: Final = "prepared"
 IS_COMMITTED: Final = "committed"  # followed by a space and the transaction's time
 IS_ABSENT: Final = "absent"  # it has ended, or will never commit here
+IS_UNDECIDED: Final = "undecided"  # a recovery that is still in progress: ask again
 IS_ELSEWHERE: Final = "elsewhere"  # the node cannot answer for that slot
 
 GRANTED: Final = b">2\r\n+granted\r\n+"  # the push message, followed by the ID and CRLF

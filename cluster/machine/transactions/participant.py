@@ -11,7 +11,8 @@ coordinator, or else from asking.
 Invariants:
 
 - The decider commits only an open part, and aborts an open part when it is asked about it. So it
-  answers "absent" only for a transaction that can never commit, and logs no aborts.
+  answers "absent" only for a transaction that can never commit, and logs no aborts. Only a recovery
+  stays open, and the shard has to ask again.
 - If the question overtakes the request that opens the part, it changes the ``token``. The
   coordinator, which compares tokens, then aborts.
 - A decision is kept until no shard is prepared for it any more.
@@ -50,6 +51,7 @@ from sentrio.cluster.machine.transactions.messages import (
     IS_ABSENT,
     IS_COMMITTED,
     IS_PREPARED,
+    IS_UNDECIDED,
     KEEP,
     LOCKED,
     LOST,
@@ -71,7 +73,7 @@ from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES, encode_request, ta
 
 # How long a coordinator may be silent, or leave a prepared part or a decision unresolved.
 COORDINATOR_TIMEOUT_MS: Final = 1_000
-MAX_OPEN_MS: Final = 10_000  # without a request for the part. This only guards against bugs
+MAX_OPEN_MS: Final = 10_000  # without a request for the part. This ends a dead recovery, or a bug
 RETENTION_MS: Final = 120_000  # of replies that the coordinator has not fetched
 MAX_RETAINED_BYTES: Final = 64 * 1024 * 1024  # of such replies, and of decisions
 OUTCOME_BYTES: Final = 256  # the memory of an outcome, besides its replies
@@ -505,7 +507,8 @@ class Participant:
             elif (
                 part.is_released
                 or now - part.heard >= MAX_OPEN_MS
-                or self._driver.is_silent(part.link)
+                # A recovery's coordinator is silent for seconds while it restores a large key.
+                or (self._driver.is_silent(part.link) and not part.txid.startswith(RECOVERY_PREFIX))
             ):
                 self._abort(part)
         excess = self.retained - MAX_RETAINED_BYTES
@@ -528,7 +531,7 @@ class Participant:
             self._driver.ask(questions)
 
     def answer(self, txid: bytes) -> str:
-        """Return the state of a transaction. Unless it is prepared or committed, it never will be.
+        """Return the state of a transaction. If it is absent, it will never commit.
 
         The answer must not leave before the log is committed, as if it were the reply to a read.
         """
@@ -539,6 +542,10 @@ class Participant:
             return f"{IS_COMMITTED} {outcome.time} {outcome.lsn.decode()}".rstrip()
         part, token = self.parts.get(txid), self.token
         if part is not None:
+            if txid.startswith(RECOVERY_PREFIX):
+                # A shard that takes over a second to prepare large keys asks in every attempt.
+                # The decider is a recovery's coordinator, so it need not fear having lost that.
+                return IS_UNDECIDED
             self._abort(part)
         self.token += 1
         if CHECKS_INVARIANTS:
