@@ -276,6 +276,26 @@ def test_a_sync_that_fails_refuses_writes_until_one_succeeds(fixture: LoggedNode
     assert fixture.aof.directory.manifest.base_sequence == 2
 
 
+def test_the_rewrite_after_a_failed_sync_is_repeated_if_it_fails(fixture: LoggedNode) -> None:
+    """Otherwise nothing would ever count as durable again."""
+    fixture.batch("SET a 1")
+    fixture.files.fail("fdatasync", errno.EIO)
+    assert not fixture.writer.make_durable()
+    fixture.files.heal()
+    fixture.advance(1.1)
+    fixture.advance(0.1)
+    assert fixture.busy()
+    fixture.files.fail("rename", errno.EIO)
+    fixture.settle()
+    assert not fixture.aof.last_ok
+    assert not fixture.writer.make_durable()
+    fixture.files.heal()
+    fixture.advance(0.1)
+    assert fixture.busy()
+    fixture.settle()
+    assert fixture.writer.make_durable()
+
+
 def test_a_sync_that_fails_as_a_rewrite_begins_confirms_nothing(fixture: LoggedNode) -> None:
     """The only member of an in-sync set replies when its changes are durable."""
     fixture.node.config.adopt("sync-replication", True)

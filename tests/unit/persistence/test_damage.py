@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import shutil
 from collections.abc import Callable
 from pathlib import Path
@@ -9,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from sentrio.node.persistence.aof_checksums import seal_batch
+from sentrio.node.persistence.loading import READ_CHUNK_BYTES
 from sentrio.node.server.server import LoadFailed, ShutdownRequest
 from tests.unit.persistence.logged import STARTED, LoggedNode, wire
 from tests.wire import OK
@@ -202,6 +204,33 @@ def test_the_copy_of_a_running_server_may_lack_its_last_writes(
     shutil.copytree(folder / "original", folder / "appendonlydir")
     change(folder / INCR, cut_last_batch)
     assert load()[0] == (None if shuts_down else [b"1", b"2", None])
+
+
+@pytest.mark.parametrize("is_readable", [True, False])
+def test_a_read_error_within_a_file_leaves_the_position_unknown(
+    folder: Path, is_readable: bool
+) -> None:
+    """The offset of an earlier file would deny the commands that have been executed since."""
+    write_log()
+    change(folder / INCR, lambda content: content + seal_batch(b"#REPL:%b:100\r\n" % (b"a" * 40)))
+    made = LoggedNode()
+    assert made.client("BGREWRITEAOF") == STARTED
+    made.files.fail("rename", errno.EIO)  # The rewrite fails, and leaves two incremental files.
+    made.settle()
+    for _ in range(20):
+        made.batch("INCR count", f"SET filler {'x' * READ_CHUNK_BYTES}")
+    made.close()
+
+    made = LoggedNode(*ACCEPT, load=False)
+    positions: list[int] = []
+    made.aof.on_position.append(lambda _id, offset, _failures: positions.append(offset))
+    if not is_readable:
+        made.files.fail("read", errno.EIO, at=20, times=1)
+    made.load()
+    count = made.client("GET", "count")
+    made.close()
+    assert isinstance(count, bytes)
+    assert (int(count) == 20) == bool(positions) == is_readable
 
 
 def test_a_replica_sets_damaged_files_aside_by_itself(folder: Path) -> None:
