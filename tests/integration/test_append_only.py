@@ -10,7 +10,7 @@ import random
 import shutil
 import subprocess
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -18,10 +18,17 @@ import pytest
 
 from sentrio.testing import ServerProcess, scale_timeout, wait_until
 from tests.background import Background
-from tests.conftest import StartServer, require_oracle, require_program
+from tests.conftest import (
+    StartServer,
+    require_newest,
+    require_oracle,
+    require_program,
+    require_valkey,
+)
 from tests.integration.test_snapshots import DEBUG, LOADING, TIMEOUT_SECONDS, fill, messages
 from tests.replicas import digest
 from tests.servers import node_command
+from tests.suites import long
 from tests.wire import OK, Client, Closed, Error, Simple, info
 
 LOGGED = ("--save", "", "--appendonly", "yes", *DEBUG)
@@ -40,11 +47,11 @@ def rewritten(client: Client) -> None:
     assert info(client)["aof_last_bgrewrite_status"] == "ok"
 
 
-def check(folder: Path) -> None:
-    """Check the log with redis-check-aof."""
+def check(folder: Path, program: Path | None = None) -> None:
+    """Check the log with redis-check-aof, or with another version of it."""
     manifest = folder / LOG_FOLDER / "appendonly.aof.manifest"
     checked = subprocess.run(
-        [require_program("redis-check-aof"), str(manifest)],
+        [program or require_program("redis-check-aof"), str(manifest)],
         capture_output=True,
         text=True,
         check=False,
@@ -111,6 +118,49 @@ def test_logs_travel(preamble: str, times: str, ours_first: bool) -> None:
         shutil.copytree(reader.folder / LOG_FOLDER, back.folder / LOG_FOLDER)
     with back, Client(back) as client:
         assert digest(client) == expected
+
+
+@pytest.mark.parametrize("preamble", ["yes", long("no")])
+@pytest.mark.parametrize("require", [require_newest, require_valkey], ids=["redis", "valkey"])
+def test_newer_servers_take_turns_with_our_folder(
+    require: Callable[[], list[str]], preamble: str, tmp_path: Path
+) -> None:
+    """They load all our checksums and annotations, append to the log, and rewrite it."""
+    theirs = require()
+    program = Path(theirs[0])
+    options = (*LOGGED, "--dir", str(tmp_path), "--aof-use-rdb-preamble", preamble)
+    options += ("--aof-timestamp-enabled", "yes")
+    with ServerProcess(node_command(), *options) as node, Client(node) as client:
+        with ServerProcess(node_command(), "--replicaof", "127.0.0.1", str(node.port)) as replica:
+            node.call("CONFIG", "SET", "repl-diskless-sync-delay", 0)
+            replica.wait_until_synchronized()  # From now on, the log has replication offsets.
+        fill(client)
+        assert client("BGREWRITEAOF") == STARTED
+        rewritten(client)
+        change(client)
+        assert client("SAVE") == OK
+        expected = digest(client)
+    log = (tmp_path / LOG_FOLDER / "appendonly.aof.2.incr.aof").read_bytes()
+    assert all(tag in log for tag in (b"#CRC:", b"#TS:", b"#REPL:"))
+    assert b"# checksum " in (tmp_path / LOG_FOLDER / "appendonly.aof.manifest").read_bytes()
+
+    # Only our own base is checked (findings/valkey-check-aof-rejects-its-own-base.sh).
+    check(tmp_path, program.with_name(program.name.replace("server", "check-aof")))
+    check_snapshot = program.with_name(program.name.replace("server", "check-rdb"))
+    subprocess.run([check_snapshot, tmp_path / "dump.rdb"], check=True)
+    with ServerProcess(theirs, *options, "--appendonly", "no") as server, Client(server) as client:
+        assert digest(client) == expected
+
+    ours = node_command()
+    turns = ((theirs, False), (ours, False), (theirs, True), (ours, False), (theirs, False))
+    for command, rewrites in turns:
+        with ServerProcess(command, *options) as server, Client(server) as client:
+            assert digest(client) == expected
+            if rewrites:
+                assert client("BGREWRITEAOF") == STARTED
+                rewritten(client)
+            change(client)
+            expected = digest(client)
 
 
 def test_the_log_is_taken_back_to_a_moment(start_node: StartServer) -> None:
