@@ -53,6 +53,7 @@ class Archive:
             try:
                 yield process
             except BaseException as error:
+                error.add_note(f"The archiver's exit code: {process.poll()}")
                 error.add_note(f"The archiver's log:\n{self.log.read_text()}")
                 raise
             finally:

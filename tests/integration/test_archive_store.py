@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import os
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -12,8 +14,9 @@ import pytest
 
 from sentrio.cluster.operator.tool.archive.spool import MAX_WAITING_SEGMENTS, SEGMENT_BYTES
 from sentrio.cluster.operator.tool.archive.times import format_time, read_clock
-from sentrio.testing import Cluster, ServerProcess, wait_until
-from sentrio.testing.proxy import ProxiedPort
+from sentrio.testing import Cluster, ServerProcess, scale_timeout, wait_until
+from sentrio.testing.programs import SENTRIO
+from sentrio.testing.proxy import ProxiedPort, Proxy
 from tests import seaweed
 from tests.archives import Archive, stop
 from tests.backups import expect
@@ -103,6 +106,48 @@ def test_an_outage_stalls_nothing_and_leaves_no_gap(
     assert time < healed
     expect(archive.restore(node, format_time(time)))
     assert [int(node.call("GET", key)[-3:]) for key in range(10)] == list(range(290, 300))
+
+
+@pytest.mark.timeout(scale_timeout(600))
+def test_a_slow_store_stalls_nothing_and_gets_everything(
+    archive: Archive, port: int, node: ServerProcess
+) -> None:
+    """A request takes four seconds, and a connection carries at most 4 MB per second."""
+    with Proxy() as proxy, Cluster.of([node_command()] * 2) as cluster:
+        router = cluster.form(2).router
+        endpoint = f"http://127.0.0.1:{proxy.add('store', [port])[0]}"
+        with archive.following(cluster[0], AWS_ENDPOINT_URL=endpoint) as archiver:
+            archive.wait_for_mark()
+            process = psutil.Process(archiver.pid)
+            before = process.memory_info().rss
+            proxy.slow(["store"], 2000)
+            stored = len(archive.list_names("log"))
+            for number in range(300):
+                router.call("SET", number % 10, f"{number:0{MEGABYTE}}")
+                router.call("RPUSH", "order", number)
+            written = read_clock()
+
+            def is_behind_but_storing() -> bool:
+                assert process.memory_info().rss - before < MAX_GROWTH_BYTES
+                return len(archive.list_names("log")) >= stored + 3 and read_age(cluster[0]) >= 15
+
+            def are_buffers_empty() -> bool:
+                fields = (each.info()["mem_total_replication_buffers"] for each in cluster.nodes)
+                return all(int(size) < 20 * MEGABYTE for size in fields)
+
+            wait_until(is_behind_but_storing, "slow uploads", 120, interval=0.2)
+            wait_until(are_buffers_empty, "the masters to have sent everything")
+            words = [*SENTRIO, "status", cluster[0].endpoint, "--json"]
+            status = subprocess.run(words, capture_output=True, check=False)
+            assert json.loads(status.stdout)["archive_age"] >= 15
+            assert archive.ranges[-1][1] < written
+            proxy.heal()
+            time = archive.wait_for_mark()
+            wait_until(lambda: read_age(cluster[0]) < 15, "the archive to catch up")
+    assert len(archive.snapshots) == 2
+    expect(archive.restore(node, time))
+    assert node.call("LRANGE", "order", 0, -1) == [str(number) for number in range(300)]
+    assert all(node.call("GET", key) == f"{290 + key:0{MEGABYTE}}" for key in range(10))
 
 
 def test_a_long_outage_leaves_a_gap(
