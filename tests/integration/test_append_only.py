@@ -128,8 +128,8 @@ def test_newer_servers_take_turns_with_our_folder(
     """They load all our checksums and annotations, append to the log, and rewrite it."""
     theirs = require()
     program = Path(theirs[0])
-    options = (*LOGGED, "--dir", str(tmp_path), "--aof-use-rdb-preamble", preamble)
-    options += ("--aof-timestamp-enabled", "yes")
+    options = [*LOGGED, "--dir", str(tmp_path), "--aof-use-rdb-preamble", preamble]
+    options += ["--aof-timestamp-enabled", "yes"]
     with ServerProcess(node_command(), *options) as node, Client(node) as client:
         with ServerProcess(node_command(), "--replicaof", "127.0.0.1", str(node.port)) as replica:
             node.call("CONFIG", "SET", "repl-diskless-sync-delay", 0)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import signal
+from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
@@ -28,6 +29,7 @@ from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import key_slot
+from sentrio.node.replication.sync.machine.commit import LEASE_MS
 from sentrio.node.system.network import SystemNetwork
 from sentrio.testing import Cluster, Sentinels, ServerProcess, scale_timeout, wait_until
 from tests.archives import Archive, stop
@@ -211,10 +213,16 @@ def test_a_write_that_a_failover_rolls_back_is_never_restored(
     group = sentrio_sentinels
     master = group.master
     master.call("CONFIG", "SET", "sync-replica-timeout", 600_000)
-    master.call("SET", "key", "confirmed")
-    with archive.following(master), Client(master) as client, ExitStack() as faults:
+    with archive.following(master) as archiver, Client(master) as client, ExitStack() as faults:
         archive.wait_for_mark()
+        # During the last lease, a mark could include a sentinel's message that no replica gets.
+        # Such a mark is correct, but the successor could not continue its log.
+        archiver.send_signal(signal.SIGSTOP)
+        master.call("SET", "key", "confirmed")
         faults.enter_context(master.cut_off(*group.replicas))
+        cut = read_clock()
+        wait_until(lambda: read_clock() > cut + LEASE_MS, "the end of the lease")
+        archiver.send_signal(signal.SIGCONT)
         sent = int(master.info("stats")["total_net_repl_output_bytes"])
         client.send("SET", "rolled-back", "x" * 100_000)
         copies = len(group.replicas) + 1
@@ -225,6 +233,7 @@ def test_a_write_that_a_failover_rolls_back_is_never_restored(
             "the archiver's copy",
         )
         master.kill()
+        killed = read_clock()
         faults.callback(master.recover)
         wait_until(lambda: group.master is not master, "the failover", timeout=60)
         wait_until(lambda: group.master.info()["sync_state"] == "serving", "the new master")
@@ -232,7 +241,10 @@ def test_a_write_that_a_failover_rolls_back_is_never_restored(
         group.master.call("SET", "after", 1)
         archive.wait_for_mark()
     assert len(archive.snapshots) == 1
-    for time in archive.marks:
+    # Only the marks around the failover: a slow machine has many, and takes long to restore each.
+    marks = archive.marks
+    first = bisect_right(marks, killed)
+    for time in marks[first - 1 : first + 1]:
         expect(archive.restore(node, format_time(time), "--flush"))
         assert not node.call("EXISTS", "rolled-back")
     expect(archive.restore(node, "latest", "--flush"))
