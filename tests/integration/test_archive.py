@@ -213,6 +213,7 @@ def test_a_write_that_a_failover_rolls_back_is_never_restored(
     group = sentrio_sentinels
     master = group.master
     master.call("CONFIG", "SET", "sync-replica-timeout", 600_000)
+    history = master.info()["master_replid"]
     with archive.following(master) as archiver, Client(master) as client, ExitStack() as faults:
         archive.wait_for_mark()
         # During the last lease, a mark could include a sentinel's message that no replica gets.
@@ -240,7 +241,8 @@ def test_a_write_that_a_failover_rolls_back_is_never_restored(
         assert not group.master.call("EXISTS", "rolled-back")
         group.master.call("SET", "after", 1)
         archive.wait_for_mark()
-    assert len(archive.snapshots) == 1
+        # On a busy machine, a second failover may follow before the archiver has seen the first.
+        assert len(archive.snapshots) == 1 or group.master.info()["master_replid2"] != history
     # Only the marks around the failover: a slow machine has many, and takes long to restore each.
     marks = archive.marks
     first = bisect_right(marks, killed)
@@ -249,6 +251,40 @@ def test_a_write_that_a_failover_rolls_back_is_never_restored(
         assert not node.call("EXISTS", "rolled-back")
     expect(archive.restore(node, "latest", "--flush"))
     assert sorted(node.call("KEYS", "*")) == ["after", "key"]
+
+
+def test_the_master_is_found_after_two_failovers(sentrio_sentinels: Sentinels) -> None:
+    """Neither of its replication IDs is one that the archiver has seen."""
+    group = sentrio_sentinels
+    first = group.master
+
+    def replace_master(faults: ExitStack) -> None:
+        old = group.master
+        old.kill()
+        faults.callback(old.recover)
+        wait_until(lambda: group.master is not old, "the failover")
+        wait_until(lambda: group.master.info()["sync_state"] == "serving", "the new master")
+
+    def has_replica() -> bool:
+        info = group.master.info()
+        (other,) = (node for node in group.replicas if node is not first)
+        is_member = f":{other.port}" in info["sync_members"]
+        return is_member and other.info().get("master_replid") == info["master_replid"]
+
+    async def find() -> None:
+        pool = NodePool(SystemNetwork(), Address(*first.address), Credentials(), scale_timeout(9))
+        with closing(pool), ExitStack() as faults:
+            servers = await Servers.connect(pool)
+            await servers.find_masters()
+            pool.close()  # The sentinels will disconnect all clients.
+            replace_master(faults)
+            group.master.call("CONFIG", "SET", "sync-replica-timeout", 600_000)
+            wait_until(has_replica, "its replica")
+            replace_master(faults)
+            (found,) = await servers.find_masters()
+            assert found.history == group.master.info()["master_replid"]
+
+    trio.run(find)
 
 
 def test_a_deposed_master_gets_no_mark(sentrio_sentinels: Sentinels) -> None:

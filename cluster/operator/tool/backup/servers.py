@@ -160,7 +160,10 @@ class Servers:
         unchanged = [each for each in candidates if each.history == self._current.history]
         promoted = [each for each in candidates if each.info.get("master_replid2") in self.ids]
         restarted = [each for each in candidates if each.address == self._current.address]
-        found = next(iter(unchanged + promoted + restarted), None)
+        # After two failovers, only the name of its shard tells that a master is the successor.
+        shard = self._current.info.get("sync_shard")
+        recorded = [each for each in candidates if shard and each.info.get("sync_shard") == shard]
+        found = next(iter(unchanged + promoted + restarted + recorded), None)
         if found is None:
             raise Unavailable(f"{self._current.address} is down, and no replica has replaced it")
         self._current = found
