@@ -394,6 +394,7 @@ class GossipProtocol:
             packet.for_valkey = not receiver.flags & ADDRESSES
         if receiver.flags & ADDRESSES:
             packet.publication = self._machine.catalog.publish()
+            packet.module_features = myself.module_features or ""
         now = self._machine.now
         packet.forgotten = [
             (name, (until - now) // 1000)
@@ -708,6 +709,7 @@ class GossipProtocol:
         has_no_extensions = packet.hostname is None and packet.shard is None
         if has_no_extensions and packet.mflags & message.MFLAG_EXT_DATA:
             return  # the sender does not know yet that this node supports extensions
+        sender.module_features = packet.module_features
         hostname = packet.hostname or ""
         if sender.hostname != hostname:
             sender.hostname = hostname

@@ -68,6 +68,7 @@ EXTENSION_PORT: Final = 6
 EXTENSION_TLS_PORT: Final = 7
 EXTENSION_ADDRESSES: Final = 0x5E17  # the text of the sender's ClientAddresses
 EXTENSION_CATALOG: Final = 0x5E19  # a `Publication`, sent like EXTENSION_ADDRESSES
+EXTENSION_MODULES: Final = 0x5E1A  # `ClusterNode.module_features`, sent like EXTENSION_ADDRESSES
 
 MODULE_ID: Final = b"Sentrio\0"
 PAYLOAD_INTEREST: Final = 1
@@ -186,6 +187,7 @@ class Packet:
         "human_name",
         "shard",
         "client_addresses",
+        "module_features",
         "for_valkey",
         "forgotten",
         "publication",
@@ -224,6 +226,7 @@ class Packet:
         self.shard: str | None = None
         # The text of the sender's ClientAddresses. decode() does not validate it.
         self.client_addresses = ""
+        self.module_features = ""
         self.for_valkey = False  # send them in Valkey's extensions, which have no room for networks
         # Removed nodes: the name, and for how many seconds gossip about it is to be ignored.
         self.forgotten: list[tuple[str, int]] = []
@@ -334,6 +337,8 @@ def _encode_extensions(packet: Packet) -> list[bytes]:
         catalog, epoch, master_epoch = packet.publication
         data = _PUBLICATION.pack(catalog.encode(), epoch, master_epoch)
         found.append(_extension(EXTENSION_CATALOG, data))
+    if packet.module_features:
+        found.append(_extension(EXTENSION_MODULES, packet.module_features.encode() + b"\0"))
     if packet.for_valkey:
         found += _encode_for_valkey(packet.client_addresses)
     elif packet.client_addresses:
@@ -478,6 +483,8 @@ def _decode_extension(packet: Packet, type: int, data: bytes) -> None:
         packet.shard = _name(data[:NAME_LENGTH])
     elif type == EXTENSION_ADDRESSES:
         packet.client_addresses = _word(data, _PRINTABLE_BYTES) or ""
+    elif type == EXTENSION_MODULES:
+        packet.module_features = _word(data, _PRINTABLE_BYTES) or ""
     elif type == EXTENSION_CATALOG:
         if len(data) < _PUBLICATION.size:
             raise Malformed("truncated extension about the catalog")

@@ -107,6 +107,8 @@ class ClusterNode:
         self.human_name = ""
         # What it announces to clients by cluster-announce-for and -client-...
         self.client_addresses = UNIFORM
+        # The releases and data formats of its modules, separated by commas. None: not yet heard.
+        self.module_features: str | None = None
 
         # The epoch of a master's claim to its slots. Of two claims to a slot, the one with the
         # larger epoch wins. Meaningless for a replica.

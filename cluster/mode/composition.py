@@ -26,6 +26,7 @@ from sentrio.cluster.mode.migration.open_slots import OpenSlots
 from sentrio.cluster.mode.migration.other_databases import OtherDatabases
 from sentrio.cluster.mode.migration.sent_keys import SentKeys
 from sentrio.cluster.mode.modules.component import ClusterShards
+from sentrio.cluster.mode.modules.releases import MixedReleases
 from sentrio.cluster.mode.node_view import NodeView
 from sentrio.cluster.mode.recovery.component import CutRecovery
 from sentrio.cluster.mode.sharing.libraries import SharedLibraries
@@ -108,4 +109,5 @@ def install_mode(server: Server, node: NodeComponents) -> list[Component]:
         WaiterRegistry(engine, cluster),
         shards,
         ModuleCommands(engine, shards),
+        MixedReleases(cluster, node.modules),
     ]

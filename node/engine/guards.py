@@ -30,6 +30,7 @@ STAGE_MEMORY: Final = 30
 STAGE_SYNC: Final = 35  # a master that hands over postpones the writes that its disk would refuse
 STAGE_DISK: Final = 40
 STAGE_LOSS_BOUND: Final = 45
+STAGE_MODULES: Final = 47
 STAGE_REPLICA: Final = 50
 STAGE_LOADING: Final = 60
 STAGE_BUSY: Final = 62

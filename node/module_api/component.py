@@ -216,10 +216,20 @@ class Modules(Component):
             if words[0]
         ]
 
+    def list_features(self) -> list[str]:
+        """Return the releases of the modules that are not bundled, and the formats that they read.
+
+        For example: ``["shop@2/5f3a09c1", "shop-cart#0", "shop-cart#1"]``.
+        """
+        declared = [each.module._declared for each in self.loaded.values() if each.source]
+        return sorted(feature for each in declared for feature in (each.release, *each.readable))
+
     # INFO.
 
     def sections(self) -> Sequence[Section]:
         sections = [Section("Modules", self._list_fields, watch=int)]
+        if not self._runs:  # a router's section Modules describes the masters
+            sections.append(Section("Router", self._list_releases))
         for module, server, _ in self.loaded.values() if self._runs else ():
             for name, collect in module._declared.sections.items():
                 fields = partial(_collect_fields, server, collect)
@@ -229,7 +239,12 @@ class Modules(Component):
     def _list_fields(self) -> Fields:
         rest = "api=1,filters=0,usedby=[],using=[],options=[]"
         modules = [each.module for each in self.loaded.values()]
-        return [("module", f"name={each.name},ver={each.version},{rest}") for each in modules]
+        fields = [("module", f"name={each.name},ver={each.version},{rest}") for each in modules]
+        return [*fields, *self._list_releases()]
+
+    def _list_releases(self) -> Fields:
+        releases = [each.module._declared.release for each in self.loaded.values() if each.source]
+        return [("module_releases", " ".join(sorted(releases)))] if releases else []
 
     # Commands.
 

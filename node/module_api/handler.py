@@ -6,12 +6,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from sentrio.node.engine.command import WRITE
 from sentrio.node.engine.session import Session
 from sentrio.node.module_api.context import Context
 from sentrio.node.module_api.invocation import Invocation, SessionPool
 from sentrio.node.module_api.parser import Parser
 from sentrio.node.module_api.replies import make_reply
-from sentrio.node.protocol.resp import Reply
+from sentrio.node.protocol.resp import Reply, ReplyError
 
 if TYPE_CHECKING:
     from sentrio.node.module_api.server import Server
@@ -25,6 +26,8 @@ class Binding:
     def __init__(self, server: Server, pool: SessionPool) -> None:
         self.server = server
         self.pool = pool
+        self.logs_results = False  # even of deterministic commands: a replica has another release
+        self.refusal = b""  # of writes from scripts: a replica cannot read the module's values
 
 
 class Handler:
@@ -42,7 +45,12 @@ class Handler:
         """Return the reply. The engine turns an exception into an error reply and a log entry."""
         command = session.running
         assert command is not None
-        invocation = Invocation(session, command, argv, binding.pool, self._is_deterministic)
+        # The guards are not asked about a script that has written, or about a module's own calls.
+        if binding.refusal and session.caller is not None and not session.from_master:
+            if command.flags & WRITE:
+                raise ReplyError(binding.refusal)
+        by_request = self._is_deterministic and (session.from_master or not binding.logs_results)
+        invocation = Invocation(session, command, argv, binding.pool, by_request)
         ctx = Context(binding.server, invocation)
         if self._is_async:
             begin = partial(self._make_coroutine, ctx, argv)

@@ -38,10 +38,21 @@ def find_module(source: str) -> Module:
         if isinstance(module, Module):
             for spec in module._declared.group.specs:
                 parse(spec.syntax, len(spec.keys))  # or COMMAND DOCS would fail for all commands
+            module._declared.release = f"{module.name}@{module.version}/{_checksum(code):08x}"
             return module
     except BaseException as error:
         raise ModuleError(describe_failure(error)) from None
     raise ModuleError('It declares no module. Add `module = Module("name")` to it.')
+
+
+def _checksum(code: ModuleType) -> int:
+    """Return a CRC of a module's source, which also reveals a change without a new version."""
+    file = Path(code.__file__ or "")
+    checksum = 0
+    for path in sorted(file.parent.rglob("*.py")) if file.stem == "__init__" else [file]:
+        if path.is_file():  # a package may be in a zip file
+            checksum = zlib.crc32(path.read_bytes(), checksum)
+    return checksum
 
 
 def describe_failure(error: BaseException) -> str:

@@ -20,6 +20,7 @@ from sentrio.node.module_api.signature import describe_syntax, find_arity, find_
 from sentrio.node.module_api.sizes import estimate_memory
 from sentrio.node.module_api.value_type import T, TypeMethods, ValueType
 from sentrio.node.protocol.number import MAX_INTEGER, MIN_INTEGER
+from sentrio.node.rdb.module import name_format
 
 F = TypeVar("F", bound=Callable[..., Any])
 Callback = Callable[[Server], None]
@@ -48,6 +49,10 @@ class Declarations:
         self.shard_functions: dict[str, ShardFunction] = {}
         self.on_load: list[Callback] = []
         self.on_metadata: list[Callback] = []
+        # The formats of its data types, as `name_format` calls them.
+        self.written: list[str] = []
+        self.readable: list[str] = []
+        self.release = ""  # `name@version/checksum of the source`; empty if the module is bundled
 
 
 class Module:
@@ -176,6 +181,8 @@ class Module:
         loaders = {**(other_versions or {}), version: load}
         methods = TypeMethods(name, version, save, loaders, measure, copy, rewrite, reverts_edits)
         self._declared.types.append(methods.data_type)
+        self._declared.written.append(name_format(name, version))
+        self._declared.readable += [name_format(name, each) for each in sorted(loaders)]
         return ValueType(methods)
 
     def directive(
@@ -232,11 +239,20 @@ class Module:
         self._declared.on_metadata.append(function)
         return function
 
-    def shard_function(self, *, write: bool = False) -> Callable[[ShardCallback], ShardFunction]:
-        """Return a decorator for a function that :meth:`Context.gather` calls on every shard."""
+    def shard_function(
+        self, *, write: bool = False, unchanged_since: int | None = None
+    ) -> Callable[[ShardCallback], ShardFunction]:
+        """Return a decorator for a function that :meth:`Context.gather` calls on every shard.
+
+        ``unchanged_since`` is the version of the module since which the function's request and
+        result have had their meaning, by default the current one. A node refuses a call from a
+        node that has another value.
+        """
+        since = self.version if unchanged_since is None else unchanged_since
 
         def declare(function: ShardCallback) -> ShardFunction:
-            functions, name = self._declared.shard_functions, function.__name__
+            functions = self._declared.shard_functions
+            name = function.__name__ if since == 1 else f"{function.__name__}@{since}"
             if name in functions:
                 raise ValueError(f"The shard function {name} is declared twice: rename one of them")
             functions[name] = ShardFunction(name, function, write)

@@ -85,7 +85,16 @@ NEEDS_ALL_SHARDS: Final = (
 )
 MISSING_PACKAGE: Final = b"REFUSED The server lacks the Python package '%b'. Install it: %b"
 SHARD_LACKS_MODULE: Final = (
-    b"REFUSED A shard lacks the module %b or its function %b. Load it on all nodes."
+    b"REFUSED A shard lacks the module %b or this version of its function %b. Load the same "
+    b"release of the module on all nodes."
+)
+SHARD_LACKS_FORMAT: Final = (
+    b"REFUSED A value cannot move to another shard, whose modules cannot read its format %b. "
+    b"Nothing was changed. Load the same release of the module on all nodes."
+)
+REPLICA_LACKS_FORMAT: Final = (  # after the error's code
+    b" The replica %b cannot read the format %b, which this master's module writes. Load the "
+    b"same release of the module there, or stop that replica."
 )
 SHARD_IS_FOREIGN: Final = (
     b"REFUSED The command needs all shards, but the master %b is no Sentrio node. Fail over to "

@@ -46,6 +46,26 @@ def module_codec(name: str, version: int, save: Save, load: Load) -> Codec:
     return Codec((), encoding.load, encoding.choose_type, encoding.save, name)
 
 
+def name_format(type_name: str, version: int) -> str:
+    """Return the name of one version of a type's serialized form.
+
+    >>> name_format("tally-map", 2)
+    'tally-map#2'
+    """
+    return f"{type_name}#{version}"
+
+
+def peek_module_format(payload: bytes) -> str:
+    """Return the :func:`name_format` of a DUMP payload, or "" unless it has a module's value."""
+    if len(payload) < 10 or payload[0] != MODULE:
+        return ""
+    try:
+        type_id = RdbInput(payload[1:10]).read_length()
+    except ValueError:
+        return ""
+    return name_format(module_name(type_id), type_id & VERSION_MASK)
+
+
 def read_module_value(source: RdbInput) -> tuple[int, bytes]:
     """Return the ID of a value's type, and its string. Raises ValueError for any other fields."""
     type_id = source.read_length()

@@ -28,6 +28,7 @@ EVERYTHING: Final = {
     "routers": {"count": 1, "service": {"type": "LoadBalancer", "annotations": {"a": "b"}}},
     "tls": {"enabled": True},
     "archive": {"url": "s3://backups/shop", "existingSecret": "store"},
+    "modules": {"shop": 'module = Module("shop")\n'},
     "outside": {"enabled": True},
     "serviceMonitor": {"enabled": True, "labels": {"release": "prometheus"}},
     "nodeSelector": {"disk": "ssd"},
@@ -103,6 +104,23 @@ def test_one_value_starts_the_archiver() -> None:
     (container,) = pod["spec"]["containers"]
     assert container["args"] == ["archiver"]
     assert {"name": "ARCHIVE", "value": "s3://backups/shop"} in container["env"]
+
+
+def test_a_new_module_restarts_the_nodes_and_routers() -> None:
+    before, after = render(modules={"shop": "# one\n"}), render(modules={"shop": "# two\n"})
+    assert after["ConfigMap/shop-sentrio-modules"]["data"] == {"shop.py": "# two\n"}
+    changed = [
+        name
+        for name, item in after.items()
+        if "spec" in item and item["spec"] != before[name]["spec"]
+    ]
+    assert sorted(changed) == [
+        "Deployment/shop-sentrio-router",
+        *(f"StatefulSet/shop-sentrio-shard-{number}" for number in range(3)),
+    ]
+    for name in changed:
+        (statement,) = read_config(after[name]).statements("loadmodule")
+        assert list(statement.words) == ["/modules/shop.py"]
 
 
 def test_scaling_restarts_only_the_manager() -> None:

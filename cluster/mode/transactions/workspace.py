@@ -341,7 +341,7 @@ class Workspace:
         value = self.gathered.given.get(key, b"")
         needs_memory = len(value) > 0 and not value.startswith(RECEIVED)
         self._admit(part, [b"RESTORE", key, b"0", b""] if needs_memory else [b"DEL", key])
-        self.gathered.adopt(part, key, db.index, words[2:])
+        self.gathered.adopt(part, self._session, key, db.index, words[2:])
         return OK
 
     # The end.

@@ -96,9 +96,9 @@ async def _is_open(pool: NodePool, address: Address, limit: float) -> bool:
 
 async def _inspect_node(pool: NodePool, node: ServerFacts) -> None:
     with suppress(Unreachable):
-        requests = [["INFO", "server"], ["INFO", "tls"], ["INFO", "stats"], ["CONFIG", "GET", "*"]]
-        server, tls, stats, settings = await pool.pipeline(node.address, requests)
-        node.info = parse_info(server) | parse_info(tls) | parse_info(stats)
+        requests = [["INFO", section] for section in ("server", "tls", "stats", "modules")]
+        *reports, settings = await pool.pipeline(node.address, [*requests, ["CONFIG", "GET", "*"]])
+        node.info = {name: value for each in reports for name, value in parse_info(each).items()}
         if isinstance(settings, list):
             node.settings = parse_pairs(settings)
         node.is_open = await _is_open(pool, node.address, pool.timeout)
@@ -107,7 +107,8 @@ async def _inspect_node(pool: NodePool, node: ServerFacts) -> None:
 async def _inspect_router(pool: NodePool, router: ServerFacts) -> None:
     with suppress(Unreachable), closing(pool.open(router.address, OPTIONAL_TIMEOUT_SECONDS)) as own:
         router.is_open = await _is_open(pool, router.address, OPTIONAL_TIMEOUT_SECONDS)
-        router.info = parse_info((await own.pipeline([["INFO", "tls"]]))[0])
+        tls, about = await own.pipeline([["INFO", "tls"], ["INFO", "router"]])
+        router.info = parse_info(tls) | parse_info(about)
 
 
 async def _listen_for_sentinel(pool: NodePool, master: Address) -> tuple[bool, list[Address]]:

@@ -226,6 +226,19 @@ def _check_settings(_: Topology, inventory: Inventory) -> Iterator[str]:
             )
 
 
+def _check_modules(_: Topology, inventory: Inventory) -> Iterator[str]:
+    holders: dict[str, list[ServerFacts]] = defaultdict(list)
+    for server in (*inventory.nodes, *inventory.routers):
+        if server.info:
+            holders[server.info.get("module_releases", "none")].append(server)
+    if len(holders) > 1:
+        found = "; ".join(f"{names} on {_list_names(each)}" for names, each in holders.items())
+        yield (
+            f"The servers have different modules: {found}. Some calls may be refused until all "
+            "nodes and routers have the same releases. Finish the rollout, or take it back."
+        )
+
+
 def _read_numbers(inventory: Inventory, name: str) -> Sequence[int]:
     return [int(node.settings[name]) for node in inventory.nodes if name in node.settings]
 
@@ -310,6 +323,7 @@ RULES: Final[dict[str, Callable[[Topology, Inventory], Iterable[str]]]] = {
     "persistence": _check_persistence,
     "password": _check_passwords,
     "settings": _check_settings,
+    "modules": _check_modules,
     "timeouts": _check_timeouts,
     "certificate": _check_certificates,
     "scrub": _check_scrub,

@@ -59,6 +59,7 @@ RISKS = (
     "persistence",
     "password",
     "settings",
+    "modules",
     "timeouts",
     "certificate",
     "scrub",

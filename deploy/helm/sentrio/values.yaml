@@ -21,6 +21,9 @@ auth:
   # both once, and keeps them on upgrades.
   existingSecret: ""
 
+# The source of each module for the nodes and routers, by name: --set-file modules.shop=shop.py
+modules: {}
+
 nodes:
   # Directives, as in docs/reference/configuration.md.
   config:

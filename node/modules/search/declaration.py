@@ -127,7 +127,7 @@ async def drop_index(ctx: Context, index: bytes, option: bytes = b"") -> Reply:
     return await administration.drop(ctx, index, option)
 
 
-@module.shard_function(write=True)
+@module.shard_function(write=True, unchanged_since=1)
 def delete_documents(ctx: Context, request: bytes) -> bytes:
     return administration.delete_documents(ctx, request)
 
@@ -165,7 +165,7 @@ async def describe_index(ctx: Context, index: bytes) -> Reply:
     return await inspection.describe_index(ctx, index)
 
 
-@module.shard_function()
+@module.shard_function(unchanged_since=1)
 async def describe_shard(ctx: Context, request: bytes) -> bytes:
     return await inspection.describe_shard(ctx, request)
 
@@ -176,7 +176,7 @@ async def list_tags(ctx: Context, index: bytes, field: bytes) -> Reply:
     return await inspection.list_tags(ctx, index, field)
 
 
-@module.shard_function()
+@module.shard_function(unchanged_since=1)
 async def list_shard_tags(ctx: Context, request: bytes) -> bytes:
     return await inspection.list_shard_tags(ctx, request)
 
@@ -231,12 +231,12 @@ async def search(ctx: Context, index: bytes, query: bytes, args: Arguments) -> R
     return await searching.search(ctx, index, query, args)
 
 
-@module.shard_function()
+@module.shard_function(unchanged_since=1)
 async def search_shard(ctx: Context, request: bytes) -> bytes:
     return await searching.search_shard(ctx, request)
 
 
-@module.shard_function()
+@module.shard_function(unchanged_since=1)
 async def measure_shard(ctx: Context, request: bytes) -> bytes:
     return await statistics.measure_shard(ctx, request)
 
@@ -264,7 +264,7 @@ async def aggregate(ctx: Context, index: bytes, query: bytes, args: Arguments) -
     return await aggregation.aggregate(ctx, index, query, args)
 
 
-@module.shard_function()
+@module.shard_function(unchanged_since=1)
 async def aggregate_shard(ctx: Context, request: bytes) -> bytes:
     return await aggregation.aggregate_shard(ctx, request)
 
@@ -281,7 +281,7 @@ async def delete_cursor(ctx: Context, index: bytes, cursor_id: int) -> Reply:
     return await cursors.delete(ctx, index, cursor_id)
 
 
-@module.shard_function()
+@module.shard_function(unchanged_since=1)
 def advance_cursor(ctx: Context, request: bytes) -> bytes:
     return cursors.advance_on_shard(ctx, request)
 
@@ -300,6 +300,6 @@ async def search_hybrid(ctx: Context, index: bytes, args: Arguments) -> Reply:
     return await hybrid.search(ctx, index, args)
 
 
-@module.shard_function()
+@module.shard_function(unchanged_since=1)
 async def rank_shard(ctx: Context, request: bytes) -> bytes:
     return await hybrid.rank_shard(ctx, request)

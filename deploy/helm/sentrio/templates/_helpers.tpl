@@ -59,6 +59,21 @@ labels:
 {{ merge (dict) .Values.podAnnotations $scrape | toYaml }}
 {{- end }}
 
+{{/* The annotation that restarts nodes and routers when a module changes. */}}
+{{- define "sentrio.moduleAnnotation" -}}
+{{- with .Values.modules }}
+sentrio/modules: {{ toJson . | sha256sum | trunc 16 | quote }}
+{{- end }}
+{{- end }}
+
+{{/* The arguments that load the modules. */}}
+{{- define "sentrio.loadModules" -}}
+{{- range $name, $source := .Values.modules }}
+- --loadmodule
+- /modules/{{ $name }}.py
+{{- end }}
+{{- end }}
+
 {{/* What the specs of all pods share. Takes (list $ HAS_CLAIM): whether /data is persistent. */}}
 {{- define "sentrio.pod" -}}
 {{- $root := first . -}}
@@ -91,6 +106,9 @@ volumes:
   - name: tls
     secret: {secretName: {{ include "sentrio.tlsSecretName" $root | quote }}, defaultMode: 0440}
   {{- end }}
+  {{- if $root.Values.modules }}
+  - {name: modules, configMap: {name: {{ include "sentrio.name" $root }}-modules}}
+  {{- end }}
 {{- end }}
 
 {{/* What all containers share. It ends with `env`, so that the caller can add variables. */}}
@@ -106,6 +124,9 @@ volumeMounts:
   - {name: tmp, mountPath: /tmp}
   {{- if .Values.tls.enabled }}
   - {name: tls, mountPath: /tls, readOnly: true}
+  {{- end }}
+  {{- if .Values.modules }}
+  - {name: modules, mountPath: /modules, readOnly: true}
   {{- end }}
 env:
   - name: POD_NAME

@@ -18,6 +18,7 @@ spec:
         {{- $labels | nindent 8 }}
       annotations:
         {{- include "sentrio.serverAnnotations" . | nindent 8 }}
+        {{- include "sentrio.moduleAnnotation" . | indent 8 }}
     spec:
       {{- include "sentrio.pod" (list . false) | nindent 6 }}
       topologySpreadConstraints:
@@ -34,6 +35,7 @@ spec:
           args:
             - router
             {{- include "sentrio.directives" (merge (dict) .Values.routers.config $databases) | indent 12 }}
+            {{- include "sentrio.loadModules" . | indent 12 }}
           ports:
             - {name: router, containerPort: 6379}
             - {name: metrics, containerPort: 9121}

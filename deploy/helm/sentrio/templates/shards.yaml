@@ -32,6 +32,7 @@ spec:
         {{- $labels | nindent 8 }}
       annotations:
         {{- include "sentrio.serverAnnotations" $ | nindent 8 }}
+        {{- include "sentrio.moduleAnnotation" $ | indent 8 }}
     spec:
       terminationGracePeriodSeconds: {{ $.Values.nodes.terminationGracePeriodSeconds }}
       {{- include "sentrio.pod" (list $ true) | nindent 6 }}
@@ -48,6 +49,7 @@ spec:
           args:
             - node
             {{- include "sentrio.directives" $config | indent 12 }}
+            {{- include "sentrio.loadModules" $ | indent 12 }}
           ports:
             - {name: client, containerPort: 6379}
             - {name: bus, containerPort: 16379}

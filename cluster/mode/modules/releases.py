@@ -1,0 +1,117 @@
+"""Keeps a replica in sync while it has another release of a module than its master.
+
+Each node lists on the bus which releases of modules it runs, and which formats of their data types
+it can read (:meth:`sentrio.node.module_api.component.Modules.list_features`). While another node of
+its shard has a different list, a master:
+
+- logs the results of deterministic commands instead of the requests, since the other release may
+  lack a command or compute something else;
+- refuses to write values in a format that the other node cannot read. The error is TRYAGAIN, so a
+  router hides the few seconds between the restarts of a shard's nodes.
+
+A node that is down holds up nothing.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from sentrio.cluster.machine.state import ClusterNode
+from sentrio.node.engine.command import MODULE, WRITE, Command
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.engine.guards import STAGE_MODULES
+from sentrio.node.protocol import refusals
+from sentrio.node.protocol.resp import Error, Reply
+from sentrio.node.rdb.module import peek_module_format
+
+if TYPE_CHECKING:
+    from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.node.engine.session import Session
+    from sentrio.node.module_api.component import Modules
+
+RESTORING: Final = (b"restore", b"restore-asking")
+
+
+class MixedReleases(Component):
+    """Publishes the features of this node's modules, and applies the rules above."""
+
+    def __init__(self, cluster: ClusterMode, modules: Modules) -> None:
+        super().__init__(cluster.engine)
+        self._state = cluster.state
+        self._modules = modules
+        # The formats that a node of this shard cannot read, each with the text of the refusal.
+        self._unreadable: dict[str, bytes] = {}
+        self._features = ""
+
+    def installed(self) -> None:
+        self.engine.on_modules_changed.append(self._publish)
+        self._publish()
+
+    def _publish(self) -> None:
+        self._features = ",".join(self._modules.list_features())
+        self._review()
+
+    def tick(self, now_ns: int) -> None:
+        if self._features:
+            self._review()
+
+    def idle_time(self) -> float:
+        return MAX_IDLE_SECONDS
+
+    def _review(self) -> None:
+        myself = self._state.myself
+        myself.module_features = self._features
+        # A replica prepares as well, since it may be promoted between two ticks. For the same
+        # reason the shard's ID counts: a former master is not yet known as a replica.
+        others = {
+            node: node.module_features.split(",")
+            for node in self._state.nodes.values()
+            if node.module_features is not None
+            and node.module_features != self._features
+            and node.shard == myself.shard
+        }
+        unreadable: dict[str, bytes] = {}
+        for module, server, source in self._modules.loaded.values():
+            if not source:
+                continue  # bundled modules keep their formats, and Redis has them, too
+            declared, binding = module._declared, server._binding
+            binding.logs_results = any(declared.release not in each for each in others.values())
+            texts = {
+                name: refusals.REPLICA_LACKS_FORMAT % (_locate(node), name.encode())
+                for node, features in others.items()
+                for name in declared.written
+                if name not in features and not (node.suspect or node.failed)
+            }
+            binding.refusal = next((b"REFUSED" + text for text in texts.values()), b"")
+            unreadable |= texts
+        if unreadable and not self._unreadable:
+            self.engine.guards.add(STAGE_MODULES, self.guard)
+        elif self._unreadable and not unreadable:
+            self.engine.guards.remove(self.guard)
+        self._unreadable = unreadable
+
+    def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
+        """Refuse a request that may write a value which another node of the shard cannot read."""
+        if not command.flags & WRITE or not self._state.myself.is_master:
+            return None
+        for each in self._list_formats(command, argv):
+            if text := self._unreadable.get(each):
+                # A script may have written already, so nobody must repeat it.
+                return Error((b"TRYAGAIN" if session.caller is None else b"REFUSED") + text)
+        return None
+
+    def _list_formats(self, command: Command, argv: list[bytes]) -> list[str]:
+        if command.name in RESTORING:
+            return [peek_module_format(argv[3])]
+        if not command.flags & MODULE:
+            return []
+        return [
+            each
+            for module, _, _ in self._modules.loaded.values()
+            if command.spec in module._declared.group.specs
+            for each in module._declared.written
+        ]
+
+
+def _locate(node: ClusterNode) -> bytes:
+    return f"{node.ip}:{node.port or node.tls_port}".encode()

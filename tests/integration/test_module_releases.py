@@ -1,0 +1,70 @@
+"""A router in front of two shards whose releases of a module write different formats."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from sentrio.node.client.errors import ErrorReply
+from sentrio.testing import SENTRIO, Cluster, wait_until
+
+SOURCE: Final = """
+from sentrio.modules import Context, Key, Module
+
+module = Module("till", version={version})
+TILL = module.data_type(
+    "till-cash", save=b"%d".__mod__, load=int, version={version}, other_versions={{1: int}}
+)
+
+@module.command("till.add", write=True)
+def add(ctx: Context, key: Key, amount: int) -> int:
+    total = (ctx.get(key, TILL) or 0) + amount
+    ctx.set(key, TILL, total)
+    return total
+
+@module.command("till.move", write=True)
+def move(ctx: Context, source: Key, target: Key) -> None:
+    add(ctx, source, -1)
+    add(ctx, target, 1)
+"""
+
+
+def list_findings(cluster: Cluster) -> list[str]:
+    command = [*SENTRIO, "cluster", "check", cluster.nodes[0].endpoint, "--json"]
+    report = json.loads(subprocess.run(command, capture_output=True, check=False).stdout)
+    return [each["text"] for each in report["findings"] if each["kind"] == "modules"]
+
+
+def test_a_value_never_moves_to_a_shard_that_cannot_read_it(tmp_path: Path) -> None:
+    path = tmp_path / "till.py"
+    path.write_text(SOURCE.format(version=1))
+    directives = {"loadmodule": path, "appendonly": "yes"}
+    with Cluster(shards=2, replicas=0, sentinels=0, directives=directives) as cluster:
+        call = cluster.router.call
+        assert [call("TILL.ADD", key, 10) for key in "ab"] == [10, 10]
+        assert list_findings(cluster) == []
+        new, old = cluster.master_of("a"), cluster.master_of("b")
+        path.write_text(SOURCE.format(version=2))
+        new.restart()
+        cluster.wait_until_whole()
+        for request in (
+            ("TILL.MOVE", "a", "b"),
+            ("TILL.MOVE", "b", "a"),
+            ("RENAME", "a", "b"),
+            ("COPY", "a", "{b}copy"),
+        ):
+            with pytest.raises(ErrorReply, match=r"REFUSED .* cannot read its format till-cash#2"):
+                call(*request)
+        assert [call("TILL.ADD", key, 0) for key in "ab"] == [10, 10]
+        # The check finds the router once that has announced itself to the restarted node.
+        both = f"on {old.endpoint} and "
+        wait_until(lambda: both in "".join(list_findings(cluster)), "a finding about the releases")
+
+        old.restart()
+        cluster.wait_until_whole()
+        call("TILL.MOVE", "a", "b")
+        assert [call("TILL.ADD", key, 0) for key in "ab"] == [9, 11]
