@@ -154,6 +154,7 @@ class Engine:
         self.components: list[Component] = []  # in the order of installation
         self.table = CommandTable()
         self.modules: list[Reply] = []  # as MODULE LIST and HELLO describe them
+        self.module_formats: set[str] = set()  # those that their data types can read
         self.on_modules_changed: list[Callable[[], None]] = []  # called after a load or unload
         self.cluster: ClusterView | None = None  # None unless the server is a node of a cluster
 

@@ -195,6 +195,9 @@ class Modules(Component):
             )
             for module, server, source in self.loaded.values()
         ]
+        self.engine.module_formats = {
+            name for each in self.loaded.values() for name in each.module._declared.readable
+        }
         for notify in self.engine.on_modules_changed:
             notify()
 

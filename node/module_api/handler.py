@@ -7,11 +7,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from sentrio.node.engine.command import WRITE
-from sentrio.node.engine.session import Session
+from sentrio.node.engine.session import MODULE_ADDRESS, Session
 from sentrio.node.module_api.context import Context
 from sentrio.node.module_api.invocation import Invocation, SessionPool
 from sentrio.node.module_api.parser import Parser
 from sentrio.node.module_api.replies import make_reply
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import Reply, ReplyError
 
 if TYPE_CHECKING:
@@ -27,7 +28,8 @@ class Binding:
         self.server = server
         self.pool = pool
         self.logs_results = False  # even of deterministic commands: a replica has another release
-        self.refusal = b""  # of writes from scripts: a replica cannot read the module's values
+        # Why the module must not write, as a replica cannot read its values. There is no error code.
+        self.refusal = b""
 
 
 class Handler:
@@ -45,11 +47,11 @@ class Handler:
         """Return the reply. The engine turns an exception into an error reply and a log entry."""
         command = session.running
         assert command is not None
-        # The guards are not asked about a script that has written, or about a module's own calls.
-        if binding.refusal and session.caller is not None and not session.from_master:
-            if command.flags & WRITE:
-                raise ReplyError(binding.refusal)
-        by_request = self._is_deterministic and (session.from_master or not binding.logs_results)
+        # Clients' requests have passed a guard, but timers and the calls of modules have not.
+        if binding.refusal and command.flags & WRITE and not session.is_replaying:
+            if session.socket.address == MODULE_ADDRESS:
+                raise ReplyError(refusals.MODULE_MUST_WAIT % binding.refusal)
+        by_request = self._is_deterministic and (not binding.logs_results or session.is_replaying)
         invocation = Invocation(session, command, argv, binding.pool, by_request)
         ctx = Context(binding.server, invocation)
         if self._is_async:

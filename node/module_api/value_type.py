@@ -42,6 +42,7 @@ class TypeMethods:
         self.name = name
         self.reverts_edits = reverts_edits
         self.load = loaders[version]
+        self._version = b"%d" % version
         self._save = save
         self._loaders = loaders
         self._measure = measure
@@ -116,8 +117,11 @@ class TypeMethods:
     def _read_part(self, value: ModuleValue, part: Part) -> list[bytes]:
         """Describe the whole value, unless the master finds it too large for one step."""
         if part.names is None:
-            part.names = [b""] if value.memory <= 4 * MAX_PART_BYTES else []
+            part.names = [self._version] if value.memory <= 4 * MAX_PART_BYTES else []
         if not part.names:
+            return []
+        if part.names[0] != self._version:  # the master's release writes another format
+            part.is_comparable = False
             return []
         try:
             saved = self.save(value)

@@ -92,10 +92,7 @@ SHARD_LACKS_FORMAT: Final = (
     b"REFUSED A value cannot move to another shard, whose modules cannot read its format %b. "
     b"Nothing was changed. Load the same release of the module on all nodes."
 )
-REPLICA_LACKS_FORMAT: Final = (  # after the error's code
-    b" The replica %b cannot read the format %b, which this master's module writes. Load the "
-    b"same release of the module there, or stop that replica."
-)
+MODULE_MUST_WAIT: Final = b"REFUSED %b"  # a reason for which a client would get TRYAGAIN
 SHARD_IS_FOREIGN: Final = (
     b"REFUSED The command needs all shards, but the master %b is no Sentrio node. Fail over to "
     b"one, or move its slots."

@@ -14,6 +14,8 @@ from sentrio.node.protocol.refusals import UNCONFIRMED as UNCONFIRMED_WORD
 
 MOVED: Final = b"-MOVED "
 TRY_AGAIN: Final = b"-TRYAGAIN "
+# A replica has another release of a module (`cluster/mode/modules/releases.py`).
+MIXED_RELEASES: Final = TRY_AGAIN + b"The replica "
 CLUSTER_DOWN: Final = b"-CLUSTERDOWN "
 READ_ONLY: Final = b"-READONLY "
 BUSY: Final = b"-BUSY "  # the node is running a long script
@@ -46,7 +48,7 @@ DENIALS: Final = (b"-NOPERM ", b"-NOAUTH ", b"-WRONGPASS ")
 _NODE_TEXTS: Final = re.compile(
     rb"-(TRYAGAIN (Multiple keys request|Slot is being trimmed|An earlier request on"
     rb"|The slot is locked by|The request needs a distributed"
-    rb"|The key's migration|The node's role has)|UNCONFIRMED The request was executed"
+    rb"|The key's migration|The node's role has|The replica )|UNCONFIRMED The request was executed"
     rb"|CLUSTERDOWN (The cluster is down|Hash slot not served|This master cannot|The slot may have)"
     rb"|LOADING \w+ is loading the dataset|MASTERDOWN Link with|READONLY )"
 )

@@ -31,6 +31,7 @@ END: Final = 0
 STRING: Final = 5
 
 VERSION_MASK: Final = (1 << MODULE_VERSION_BITS) - 1
+MODULE_HEADER_BYTES: Final = 10  # the type byte, and the longest encoding of a type's ID
 
 Save = Callable[[ModuleValue], bytes]
 Load = Callable[[bytes, int, Limits], ModuleValue]
@@ -57,10 +58,10 @@ def name_format(type_name: str, version: int) -> str:
 
 def peek_module_format(payload: bytes) -> str:
     """Return the :func:`name_format` of a DUMP payload, or "" unless it has a module's value."""
-    if len(payload) < 10 or payload[0] != MODULE:
+    if len(payload) < MODULE_HEADER_BYTES or payload[0] != MODULE:
         return ""
     try:
-        type_id = RdbInput(payload[1:10]).read_length()
+        type_id = RdbInput(payload[1:MODULE_HEADER_BYTES]).read_length()
     except ValueError:
         return ""
     return name_format(module_name(type_id), type_id & VERSION_MASK)

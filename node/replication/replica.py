@@ -99,7 +99,7 @@ class Replica:
         self.node_id = b""  # in a cluster
         self.capa_eof = False  # capa eof: accepts a snapshot that ends with a mark
         self.capa_psync2 = False  # capa psync2: accepts a new replication ID in +CONTINUE
-        self.capa_scrub = False  # capa scrub: compares its data with the frames of the scrub
+        self.capa_scrub = False  # capa scrub2: compares its data with the frames of the scrub
         self.is_pre_psync = False  # has sent SYNC: neither receives nor acknowledges offsets
         self.snapshot_only = False  # rdb-only: is disconnected after the snapshot
         # An archiver copies the stream, but cannot take over, so it never counts as a replica. It

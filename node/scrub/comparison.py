@@ -2,7 +2,7 @@
 
 The master scans its keys, and puts the checksums of their parts into the replication stream as
 frames (:mod:`sentrio.node.replication.sync.frames`). A replica computes the same checksums when it
-reaches the frame, and so at the same offset. Only replicas with the capability ``scrub`` get any::
+reaches the frame, and so at the same offset. Only replicas with the capability ``scrub2`` get any::
 
     SYNCFRAME SCRUB COUNT <keys without a deadline>
     SYNCFRAME SCRUB LIBRARIES <checksum of the function libraries>
@@ -189,7 +189,8 @@ class Comparison:
             part = Part(cursor, count, words[at + 5 : at + 5 + names], 0)
             at += 5 + names
             self._scrub.compared_parts += 1
-            if key not in db.table or _checksum(self._read(db, key, part)) != checksum:
+            is_equal = key in db.table and _checksum(self._read(db, key, part)) == checksum
+            if not is_equal and part.is_comparable:
                 fault = "differs" if key in db.table else "is missing"
                 shown = quote(key[:MAX_SHOWN_KEY_BYTES]).decode()
                 return f"the key {shown} in database {db.index} {fault}"

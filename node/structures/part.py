@@ -17,9 +17,10 @@ class Part:
                     that it has chosen, and gets those on the replica.
     now             the master's time, in Unix milliseconds; 0 on the replica
     next_cursor     set by the type, unless this is the last part
+    is_comparable   cleared by the type on a replica that cannot describe the part as its master did
     """
 
-    __slots__ = ("cursor", "count", "names", "now", "next_cursor")
+    __slots__ = ("cursor", "count", "names", "now", "next_cursor", "is_comparable")
 
     def __init__(self, cursor: int, count: int, names: list[bytes] | None, now: int) -> None:
         self.cursor = cursor
@@ -27,6 +28,7 @@ class Part:
         self.names = names
         self.now = now
         self.next_cursor = 0
+        self.is_comparable = True
 
     def take_range(self, length: int) -> tuple[int, int]:
         """Return the start and stop of the part in a sequence, and set ``next_cursor``.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import subprocess
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
@@ -11,13 +12,19 @@ import pytest
 
 from sentrio.node.client.errors import ErrorReply
 from sentrio.testing import SENTRIO, Cluster, wait_until
+from tests.wire import Client, Error
 
 SOURCE: Final = """
 from sentrio.modules import Context, Key, Module
 
 module = Module("till", version={version})
 TILL = module.data_type(
-    "till-cash", save=b"%d".__mod__, load=int, version={version}, other_versions={{1: int}}
+    "till-cash",
+    save=lambda total: b"%d" % total + b" " * {padding},
+    load=int,
+    measure=lambda total: {padding},
+    version={version},
+    other_versions={{1: int}},
 )
 
 @module.command("till.add", write=True)
@@ -39,16 +46,17 @@ def list_findings(cluster: Cluster) -> list[str]:
     return [each["text"] for each in report["findings"] if each["kind"] == "modules"]
 
 
-def test_a_value_never_moves_to_a_shard_that_cannot_read_it(tmp_path: Path) -> None:
+@pytest.mark.parametrize("padding", [0, 2_000_000], ids=["small", "in chunks"])
+def test_a_value_never_moves_to_a_shard_that_cannot_read_it(tmp_path: Path, padding: int) -> None:
     path = tmp_path / "till.py"
-    path.write_text(SOURCE.format(version=1))
+    path.write_text(SOURCE.format(version=1, padding=padding))
     directives = {"loadmodule": path, "appendonly": "yes"}
     with Cluster(shards=2, replicas=0, sentinels=0, directives=directives) as cluster:
         call = cluster.router.call
         assert [call("TILL.ADD", key, 10) for key in "ab"] == [10, 10]
         assert list_findings(cluster) == []
         new, old = cluster.master_of("a"), cluster.master_of("b")
-        path.write_text(SOURCE.format(version=2))
+        path.write_text(SOURCE.format(version=2, padding=padding))
         new.restart()
         cluster.wait_until_whole()
         for request in (
@@ -57,7 +65,7 @@ def test_a_value_never_moves_to_a_shard_that_cannot_read_it(tmp_path: Path) -> N
             ("RENAME", "a", "b"),
             ("COPY", "a", "{b}copy"),
         ):
-            with pytest.raises(ErrorReply, match=r"REFUSED .* cannot read its format till-cash#2"):
+            with pytest.raises(ErrorReply, match=r"REFUSED .* cannot move to another shard"):
                 call(*request)
         assert [call("TILL.ADD", key, 0) for key in "ab"] == [10, 10]
         # The check finds the router once that has announced itself to the restarted node.
@@ -68,3 +76,36 @@ def test_a_value_never_moves_to_a_shard_that_cannot_read_it(tmp_path: Path) -> N
         cluster.wait_until_whole()
         call("TILL.MOVE", "a", "b")
         assert [call("TILL.ADD", key, 0) for key in "ab"] == [9, 11]
+
+
+def test_clients_of_a_router_wait_until_a_replica_can_read_the_format(tmp_path: Path) -> None:
+    path = tmp_path / "till.py"
+    path.write_text(SOURCE.format(version=2, padding=0))
+    with Cluster(shards=2, sentinels=0, directives={"loadmodule": path}) as cluster:
+        master, replica = cluster.master_of("a"), cluster.replica_of("a")
+        path.write_text(SOURCE.format(version=1, padding=0))
+        replica.restart()
+
+        def is_refused() -> bool:
+            with Client(master) as client:
+                client("MULTI")
+                return isinstance(client("TILL.ADD", "a", 0), Error)
+
+        wait_until(is_refused, "the master to notice its replica's release")
+        script = "redis.call('INCR', KEYS[1]) return redis.call('TILL.ADD', KEYS[2], 10)"
+        requests = [
+            ("TILL.ADD", "a", 10),
+            ("TILL.MOVE", "b", "a"),
+            ("EVAL", script, 2, "{a}count", "a"),
+            ("EVAL", script, 2, "{b}count", "a"),
+        ]
+        with ExitStack() as stack:
+            clients = [stack.enter_context(Client(cluster.router)) for _ in requests]
+            for client, request in zip(clients, requests, strict=True):
+                client.send(*request)
+            assert cluster.router.call("EXISTS", "a") == 0
+            path.write_text(SOURCE.format(version=2, padding=0))
+            replica.restart()
+            assert [each for client in clients if isinstance(each := client.read(), Error)] == []
+        assert cluster.router.call("MGET", "{a}count", "{b}count") == ["1", "1"]
+        assert [cluster.router.call("TILL.ADD", key, 0) for key in "ab"] == [31, -1]

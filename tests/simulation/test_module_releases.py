@@ -11,7 +11,7 @@ import trio
 
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.info import parse_info
-from tests.simulation.two_shards import TwoShards, get_machine, run_scenario
+from tests.simulation.two_shards import STILL_KEYS, TwoShards, get_machine, run_scenario
 from tests.workload.deployment import NotYet
 from tests.workload.platform import CONFIG_FILE, Process
 
@@ -20,7 +20,11 @@ from sentrio.modules import Context, Key, Module
 
 module = Module("till", version={version})
 TILL = module.data_type(
-    "till-cash", save=b"%d".__mod__, load=int, version={written}, other_versions={{0: int}}
+    "till-cash",
+    save=lambda total: b" " * {written} + b"%d" % total,
+    load=int,
+    version={written},
+    other_versions={{0: int}},
 )
 
 @module.command("till.add", write=True, deterministic=True)
@@ -148,11 +152,33 @@ def test_a_new_format_is_written_only_once_the_replica_can_read_it(rollout: Roll
         payload = await cluster.call(new, "DUMP", KEY)
         assert (await cluster.route(new, "RESTORE", "{b}copy", 0, payload)).code == "TRYAGAIN"
         script = "redis.call('INCR', KEYS[2]) return redis.call('TILL.ADD', KEYS[1])"
-        assert (await cluster.route(new, "EVAL", script, 2, KEY, "{b}n")).code == "REFUSED"
+        assert (await cluster.route(new, "EVAL", script, 2, KEY, "{b}n")).code == "TRYAGAIN"
+        with pytest.raises(NotYet, match="TRYAGAIN"):
+            await cluster.ask(
+                new, ("MULTI",), ("INCR", "{b}n"), ("EVAL", script, 2, KEY, "{b}n"), ("EXEC",)
+            )
+        assert await cluster.call(new, "GET", "{b}n") is None
         await rollout.expect_on_replica(old, 1)
         await rollout.upgrade(old, release)
         assert await cluster.call(new, "TILL.ADD", KEY) == 2
         await rollout.expect_on_replica(old, 2)
+
+    rollout.play(scenario)
+
+
+def test_the_scrub_does_not_compare_values_in_different_formats(rollout: Rollout) -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        old, new = cluster.first
+        await rollout.upgrade(new, rollout.write(2, written=1))
+        await cluster.call(old, "SCRUB")
+
+        async def check_compared() -> None:
+            report = parse_info(await cluster.call(new, "INFO", "stats"))
+            assert "scrub_last_finding" not in report
+            if int(report["scrub_compared_parts"]) <= len(STILL_KEYS):
+                raise NotYet("the replica has not compared all keys")
+
+        await cluster.insist(check_compared)
 
     rollout.play(scenario)
 

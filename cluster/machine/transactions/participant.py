@@ -70,6 +70,7 @@ from sentrio.cluster.machine.transactions.messages import (
     parse_numbers,
 )
 from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES, encode_request, take_requests
+from sentrio.node.protocol.retries import MIXED_RELEASES
 
 # How long a coordinator may be silent, or leave a prepared part or a decision unresolved.
 COORDINATOR_TIMEOUT_MS: Final = 1_000
@@ -315,6 +316,9 @@ class Participant:
             if request.steps and not self._driver.execute(part, request.steps, replies):
                 return UNAVAILABLE
         except StepRefused as refusal:
+            if refusal.wire.startswith(MIXED_RELEASES):  # the whole transaction is tried again
+                replies[:] = [refusal.wire]
+                return UNAVAILABLE
             replies.append(refusal.wire)
             return REFUSED
         if request.ending == RELEASE:

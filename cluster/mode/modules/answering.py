@@ -46,6 +46,8 @@ def answer_call(
         raise ReplyError(refusals.SHARD_LACKS_MODULE % (request.module, request.function))
     if modules.metadata.revision.version < request.version:
         raise ReplyError(OUTDATED)
+    if function.is_write and loaded.server._binding.refusal:
+        raise ReplyError(b"TRYAGAIN " + loaded.server._binding.refusal)
     pool = loaded.server._binding.pool
     invocation = Invocation(_make_session(link, request), command, argv, pool, False)
     invocation.requested = request.command

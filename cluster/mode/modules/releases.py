@@ -6,8 +6,8 @@ its shard has a different list, a master:
 
 - logs the results of deterministic commands instead of the requests, since the other release may
   lack a command or compute something else;
-- refuses to write values in a format that the other node cannot read. The error is TRYAGAIN, so a
-  router hides the few seconds between the restarts of a shard's nodes.
+- refuses to write values in a format that the other node cannot read, and all writes of scripts.
+  The error is TRYAGAIN, so a router hides the few seconds between the restarts of a shard's nodes.
 
 A node that is down holds up nothing.
 """
@@ -20,7 +20,6 @@ from sentrio.cluster.machine.state import ClusterNode
 from sentrio.node.engine.command import MODULE, WRITE, Command
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_MODULES
-from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import Error, Reply
 from sentrio.node.rdb.module import peek_module_format
 
@@ -30,6 +29,11 @@ if TYPE_CHECKING:
     from sentrio.node.module_api.component import Modules
 
 RESTORING: Final = (b"restore", b"restore-asking")
+WRITING_SCRIPTS: Final = (b"eval", b"evalsha", b"fcall")
+UNREADABLE: Final = (
+    b"The replica %b cannot read the format %b, which this master's module writes. Load the same "
+    b"release of the module there, or stop that replica."
+)
 
 
 class MixedReleases(Component):
@@ -77,12 +81,12 @@ class MixedReleases(Component):
             declared, binding = module._declared, server._binding
             binding.logs_results = any(declared.release not in each for each in others.values())
             texts = {
-                name: refusals.REPLICA_LACKS_FORMAT % (_locate(node), name.encode())
+                name: UNREADABLE % (_locate(node), name.encode())
                 for node, features in others.items()
                 for name in declared.written
                 if name not in features and not (node.suspect or node.failed)
             }
-            binding.refusal = next((b"REFUSED" + text for text in texts.values()), b"")
+            binding.refusal = next(iter(texts.values()), b"")
             unreadable |= texts
         if unreadable and not self._unreadable:
             self.engine.guards.add(STAGE_MODULES, self.guard)
@@ -92,18 +96,25 @@ class MixedReleases(Component):
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Refuse a request that may write a value which another node of the shard cannot read."""
-        if not command.flags & WRITE or not self._state.myself.is_master:
+        if not self._state.myself.is_master:
             return None
-        for each in self._list_formats(command, argv):
+        formats = self._list_formats(command, argv)
+        if session.caller is not None and command.flags & WRITE:
+            # A script is asked only at its first write, and may call the module after that.
+            formats = list(self._unreadable)
+        elif command.name == b"exec" and session.transaction is not None:
+            for queued in session.transaction.queue:
+                is_script = queued.command.name in WRITING_SCRIPTS
+                formats += self._unreadable if is_script else self._list_formats(queued.command, queued.argv)
+        for each in formats:
             if text := self._unreadable.get(each):
-                # A script may have written already, so nobody must repeat it.
-                return Error((b"TRYAGAIN" if session.caller is None else b"REFUSED") + text)
+                return Error(b"TRYAGAIN " + text)
         return None
 
     def _list_formats(self, command: Command, argv: list[bytes]) -> list[str]:
         if command.name in RESTORING:
             return [peek_module_format(argv[3])]
-        if not command.flags & MODULE:
+        if not (command.flags & MODULE and command.flags & WRITE):
             return []
         return [
             each

@@ -34,6 +34,7 @@ from sentrio.node.engine.component import MAX_IDLE_SECONDS
 from sentrio.node.engine.guards import STAGE_ROUTE
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.keyspace.keyspace import STAGED_PREFIX
+from sentrio.node.protocol.retries import MIXED_RELEASES
 from sentrio.node.protocol.resp import Reply, encode_request
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.replication.sync.availability import SyncState
@@ -128,7 +129,8 @@ class ShardTransactions(TaskComponent):
         finally:
             self._may_be_committing = False
         if status == UNAVAILABLE:
-            replies = [obstacle] if obstacle else []
+            reasons = [each for each in replies[-1:] if each.startswith(MIXED_RELEASES)]
+            replies = [obstacle] if obstacle else reasons
         part = self.participant.parts.get(request.txid)
         time = 0
         if part is not None:

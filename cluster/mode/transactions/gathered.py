@@ -14,25 +14,21 @@ from sentrio.cluster.machine.transactions.messages import (
     EXISTING,
     MOVING_COMMANDS,
     RECEIVED,
-    StepRefused,
     is_overwritten,
 )
 from sentrio.cluster.machine.transactions.participant import TransactionPart
 from sentrio.cluster.mode.transactions.in_place import EFFECT, EVENT, PUBLICATION, add_change
+from sentrio.cluster.mode.transactions.module_values import check_readable, check_storable
 from sentrio.cluster.mode.transactions.scratch import ScratchEngine
 from sentrio.cluster.mode.transactions.transfers import MAX_COPIED_ELEMENTS, Transfers
 from sentrio.node.engine.command import MODULE, WRITE, Command, Group
 from sentrio.node.engine.engine import Engine
-from sentrio.node.engine.guards import STAGE_MODULES
 from sentrio.node.engine.offloading import COPY_NS, offload
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_table import object_memory
-from sentrio.node.keyspace.keyspace import Keyspace
-from sentrio.node.protocol import refusals
-from sentrio.node.protocol.resp import Error, Reply, encode, encode_error
-from sentrio.node.rdb.format import RdbError
-from sentrio.node.rdb.module import peek_module_format
+from sentrio.node.protocol.resp import Reply, encode
+from sentrio.node.rdb.module import MODULE_HEADER_BYTES
 from sentrio.node.rdb.payload import dump, load
 from sentrio.node.structures.collection import Collection, Value
 from sentrio.node.structures.module_value import ModuleValue
@@ -124,7 +120,7 @@ class GatheredCommands:
                 if is_large or key in self.given:
                     exports[key] = [key, b"%d" % index, fetched]
                 else:
-                    add_change(part, EFFECT, index, 2, self._make_effect(session, key, fetched))
+                    add_change(part, EFFECT, index, 2, _make_effect(session, key, fetched))
             for index, key, event in scratch.events:
                 if key in exports:
                     exports[key].append(event)
@@ -155,28 +151,9 @@ class GatheredCommands:
             add_change(part, EFFECT, db, 2, expiry)
             add_change(part, EFFECT, db, 2, [b"RENAME", name, key])
         else:
-            add_change(part, EFFECT, db, 2, self._make_effect(session, key, fetched))
+            add_change(part, EFFECT, db, 2, _make_effect(session, key, fetched))
         for event in events:
             add_change(part, EVENT, db, 2, [key, event])
-
-    def _make_effect(self, session: Session, key: bytes, fetched: bytes) -> list[bytes]:
-        """Return the request that stores a value at the commit. Raises StepRefused.
-
-        That request must not fail then, here or on a replica with another release of a module.
-        """
-        if not fetched:
-            return [b"DEL", key]
-        deadline, _, payload = fetched.partition(b":")
-        argv = [b"RESTORE", key, deadline, payload, b"REPLACE", b"ABSTTL"]
-        if peek_module_format(payload):
-            engine = self._engine
-            _deserialize(engine.keyspace, payload)
-            restore = engine.table.find_logged(argv)
-            assert type(restore) is Command
-            refusal = engine.guards.ask(STAGE_MODULES, STAGE_MODULES, session, restore, argv)
-            if type(refusal) is Error:
-                raise StepRefused(encode_error(refusal.text))
-        return argv
 
     def _run(
         self,
@@ -218,6 +195,8 @@ class GatheredCommands:
                 may_change = keys.get(key, is_write) or key in overwritten
                 self._lend(target, key, self._transfers.get_input(part, name), deadline, may_change)
             elif fetched:
+                at = fetched.find(b":") + 1
+                check_readable(self._engine, fetched[at : at + MODULE_HEADER_BYTES])
                 _load(target, key, fetched)
         if not named:
             scratch.available = {*keys, *self.given}
@@ -268,22 +247,21 @@ def _load(db: Database, key: bytes, fetched: bytes) -> None:
     if fetched == EXISTING:
         db.put(key, b"")
         return
+    keyspace = db.keyspace
     deadline, _, payload = fetched.partition(b":")
-    _store(db, key, _deserialize(db.keyspace, payload), int(deadline) or None)
-
-
-def _deserialize(keyspace: Keyspace, payload: bytes) -> Value:
-    """Return a value from another shard. Raises StepRefused if no module here can read it."""
-    try:
-        return load(keyspace.types.codecs, payload, keyspace.limits)
-    except RdbError:
-        name = peek_module_format(payload).encode()
-        if not name:
-            raise
-        raise StepRefused(encode_error(refusals.SHARD_LACKS_FORMAT % name)) from None
+    _store(db, key, load(keyspace.types.codecs, payload, keyspace.limits), int(deadline) or None)
 
 
 def _store(db: Database, key: bytes, value: Value, deadline: int | None) -> None:
     db.put(key, value)
     if deadline is not None:
         db.set_deadline(key, deadline)
+
+
+def _make_effect(session: Session, key: bytes, fetched: bytes) -> list[bytes]:
+    if not fetched:
+        return [b"DEL", key]
+    deadline, _, payload = fetched.partition(b":")
+    argv = [b"RESTORE", key, deadline, payload, b"REPLACE", b"ABSTTL"]
+    check_storable(session, argv)
+    return argv

@@ -26,9 +26,11 @@ from sentrio.cluster.machine.transactions.messages import (
 )
 from sentrio.cluster.machine.transactions.participant import TransactionPart
 from sentrio.cluster.mode.transactions.in_place import DEFERRED, EFFECT, InPlaceWrites, add_change
+from sentrio.cluster.mode.transactions.module_values import check_storable
 from sentrio.cluster.mode.transactions.scratch import ScratchEngine
 from sentrio.node.engine.command import WRITE, Command
 from sentrio.node.engine.engine import Engine
+from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_table import object_memory
 from sentrio.node.keyspace.keyspace import STAGED_DEADLINE_MS, STAGED_PREFIX
@@ -205,11 +207,23 @@ class Transfers:
         return value
 
     def stage(
-        self, part: TransactionPart, db: Database, name: bytes, chunk: bytes, is_first: bool
+        self,
+        part: TransactionPart,
+        session: Session,
+        db: Database,
+        name: bytes,
+        chunk: bytes,
+        is_first: bool,
     ) -> None:
-        """Add a chunk to a temporary key. Raises StepRefused if a client's key has that name."""
+        """Add a chunk to a temporary key.
+
+        Raises StepRefused if a client's key has that name, or if the value cannot be read here.
+        """
         state = self._get(part)
         requests = self._parse(state, name, chunk, is_first)
+        for argv in requests:
+            if argv[0] == b"RESTORE":
+                check_storable(session, argv)
         if is_first:
             if not name.startswith(STAGED_PREFIX):
                 raise ValueError(f"{name!r} is not the name of a temporary key")

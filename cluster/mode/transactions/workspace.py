@@ -332,7 +332,8 @@ class Workspace:
             self.gathered.receive(part, name, words[1], is_first)
         else:
             self._admit(part, [b"RESTORE", name, b"0", b""])
-            self.transfers.stage(part, self._find_database(words[3]), name, words[1], is_first)
+            db = self._find_database(words[3])
+            self.transfers.stage(part, self._session, db, name, words[1], is_first)
         self._engine.keyspace.now = part.time
         return OK
 
