@@ -124,7 +124,7 @@ class AppendOnlyFile(Component):
             end,
             position,
             on_change=self._guard_writes,
-            on_recovery=self.schedule,
+            on_recovery=self._rewrite_after_recovery,
         )
         self._open_path = ""  # of the writer's file, under the name that the manifest has
         self.writer.on_progress.append(self._record_length)
@@ -336,6 +336,11 @@ class AppendOnlyFile(Component):
         """Rewrite the log as soon as no other child is running."""
         if self.state != OFF:
             self.scheduled = True
+
+    def _rewrite_after_recovery(self) -> None:
+        """Schedule a rewrite without the delay from failures during the disk's fault."""
+        self.failures = 0
+        self.schedule()
 
     def rewrite(self) -> bool:
         """Start a rewrite; return False, and log why, if that is impossible.

@@ -296,6 +296,22 @@ def test_the_rewrite_after_a_failed_sync_is_repeated_if_it_fails(fixture: Logged
     assert fixture.writer.make_durable()
 
 
+def test_a_disk_that_works_again_ends_the_delay_after_failed_rewrites(fixture: LoggedNode) -> None:
+    fixture.batch("SET a 1")
+    fixture.files.fail("fdatasync", errno.EIO)
+    assert not fixture.writer.make_durable()
+    fixture.aof.failures = 3
+    fixture.aof.schedule()
+    fixture.advance(0.1)
+    assert not fixture.busy()
+    fixture.files.heal()
+    fixture.advance(1.1)
+    fixture.advance(0.1)
+    assert fixture.busy()
+    fixture.settle()
+    assert fixture.writer.make_durable()
+
+
 def test_a_sync_that_fails_as_a_rewrite_begins_confirms_nothing(fixture: LoggedNode) -> None:
     """The only member of an in-sync set replies when its changes are durable."""
     fixture.node.config.adopt("sync-replication", True)
