@@ -29,6 +29,7 @@ MODULES: Final = PUBLISHED | {
     "durability": "bench.durability",
     "fixtures": "bench.fixtures",
     "healing": "bench.healing",
+    "hosts": "bench.hosts",
     "idle": "bench.idle",
     "introspection": "bench.introspection",
     "json": "bench.documents",

@@ -60,6 +60,18 @@ def read_config(workload: Object, **variables: str) -> Config:
     return config
 
 
+def test_the_routers_address_survives_a_host() -> None:
+    objects = render()
+    routers = objects["Deployment/shop-sentrio-router"]["spec"]
+    labels, pod = routers["selector"]["matchLabels"], routers["template"]["spec"]
+    assert routers["replicas"] >= 2
+    assert objects["Service/shop-sentrio"]["spec"]["selector"] == labels
+    assert pod["containers"][0]["readinessProbe"]["httpGet"]["path"] == "/readyz"
+    assert "kubernetes.io/hostname" in [c["topologyKey"] for c in pod["topologySpreadConstraints"]]
+    budget = objects["PodDisruptionBudget/shop-sentrio-router"]["spec"]
+    assert budget == {"maxUnavailable": 1, "selector": {"matchLabels": labels}}
+
+
 def test_the_chart_has_the_version_of_the_program() -> None:
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
     assert chart["version"] == chart["appVersion"] == SENTRIO_VERSION

@@ -73,8 +73,10 @@ class Machine:
             cgroup.mkdir()
         join = "".join(f"echo $$ >{cgroup}/cgroup.procs; " for cgroup in self._cgroups)
         command = [
+            *("env", "SYSTEMD_NSPAWN_API_VFS_WRITABLE=network"),  # for the host's own sysctls
             *("systemd-nspawn", "--quiet", "--register=no", "--keep-unit", "--console=pipe"),
             *("--link-journal=no", "--resolv-conf=off", "--timezone=off"),
+            "--capability=CAP_NET_ADMIN",  # for keepalived
             f"--machine={self.host.name}",
             f"--directory={self.disk}",
             f"--network-namespace-path=/run/netns/{self.host.name}",
@@ -127,11 +129,6 @@ class Machine:
             f'env -i -C /root HOME=/root PATH={PATH} sh -c "$*"'
         )
 
-    @staticmethod
-    def format_scp(folder: Path) -> str:
-        """Return a script that stands in for `scp -r FOLDER HOST:`."""
-        return f'exec cp -r "$2" "{folder}/${{3%:}}/root"'
-
     def destroy(self) -> None:
         """Kill all of the host's processes at once, and delete its disk."""
         if self._container is not None:
@@ -148,6 +145,12 @@ class Machine:
             for folder, _, _ in os.walk(cgroup, topdown=False):
                 Path(folder).rmdir()
         shutil.rmtree(self.disk, ignore_errors=True)
+        self._pid_file.unlink(missing_ok=True)
+        # The network outlives the container, and would keep an address that keepalived has added.
+        flush = ["ip", "address", "flush", "dev", "eth0"]
+        restore = ["ip", "address", "add", f"{self.host.ip}/24", "dev", "eth0"]
+        for command in (flush, restore):
+            subprocess.run(self.host.wrap(command), check=True)
 
 
 def write_script(path: Path, text: str) -> None:

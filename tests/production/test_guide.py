@@ -1,240 +1,216 @@
-"""Runs the commands of the production guide, section by section, while clients write."""
+"""Runs the commands of the production guide, section by section, while a client writes.
+
+Each section is one function. After each that changes the deployment, a master is killed.
+"""
 
 from __future__ import annotations
 
 import json
-import os
-import subprocess
 from collections import Counter
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, closing
-from itertools import count
+from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any, Final
 
 import pytest
-import redis
-from redis.backoff import NoBackoff
-from redis.retry import Retry
 
-from sentrio.testing import scale_timeout, wait_until
-from tests.background import Background
+from sentrio.testing import wait_until
 from tests.conftest import require_program
-from tests.hosts import UNPLUG, Host, Network
-from tests.pages import PRODUCTION_GUIDE, list_command_lines, write_program
-from tests.production.checkout import commit_version
-from tests.production.machines import Machine, find_obstacle, write_script
+from tests.production.machines import find_obstacle
+from tests.production.site import LIMIT_SECONDS, Site, Writer, open_site, read_writes
+from tests.production.wheels import write_wheels
 
-LIMIT_SECONDS: Final = 180.0
-WRITE_INTERVAL_SECONDS: Final = 0.02
-BULK_KEYS: Final = 20_000
+pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
 
-
-class Site:
-    """Four hosts, and the operator's machine, on which the guide's commands run."""
-
-    def __init__(self, network: Network, folder: Path) -> None:
-        *hosts, self.laptop = network.hosts
-        self.network = network
-        self.machines = [Machine(host, folder) for host in hosts]
-        self.checkout = folder / "checkout"
-        self.checkout.mkdir()
-        self.sections = list(
-            dict.fromkeys(each.heading for each in list_command_lines(PRODUCTION_GUIDE))
-        )
-        self._state = folder / "shell"
-        self._state.touch()
-        self._environment = {**os.environ, "PATH": write_program(folder), "HOME": str(folder)}
-        write_script(folder / "bin/ssh", Machine.format_ssh(folder))
-        write_script(folder / "bin/scp", Machine.format_scp(folder))
-
-    def run(self, script: str) -> str:
-        """Run commands in the operator's shell, which keeps its variables and functions."""
-        state = f"{{ declare -f; export -p; declare -p HOSTS; }} >{self._state}"
-        done = subprocess.run(
-            self.laptop.wrap(["bash", "-ec", f". {self._state}\n{script}\n{state}"]),
-            cwd=self.checkout,
-            env=self._environment,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            check=False,
-            timeout=scale_timeout(3 * LIMIT_SECONDS),
-        )
-        if done.returncode:
-            logs = [each.run("journalctl -o cat -n 40 -u 'sentrio-*'") for each in self.machines]
-            pytest.fail("\n".join([script, done.stdout, done.stderr, *logs]), pytrace=False)
-        return done.stdout
-
-    def follow(self, heading: str) -> None:
-        """Run the commands of the guide's next section."""
-        assert self.sections.pop(0) == heading
-        lines = [line for line in list_command_lines(PRODUCTION_GUIDE) if line.heading == heading]
-        self.run("\n".join(line.text for line in lines))
-
-    def connect(self, host: Host, port: int = 6379) -> redis.Redis:
-        """Return a client that verifies the certificate and its name. Use it on the laptop."""
-        folder = self.checkout / "sentrio-deployment"
-        password = json.loads((folder / "deployment.json").read_text())["password"]
-        url = f"rediss://:{password}@{host.ip}:{port}?ssl_ca_certs={folder}/ca.crt"
-        timeout = scale_timeout(20.0)
-        return redis.Redis.from_url(url, socket_timeout=timeout, retry=Retry(NoBackoff(), 0))
-
-    def check(self, shards: int) -> None:
-        """Assert that the cluster has no warning, and each shard two copies on different hosts."""
-        document = json.loads(
-            self.run("sentrio status --wait 120 >&2; sentrio cluster check --strict --json")
-        )
-        copies = Counter(
-            (n["master"] or n["id"], n["address"].split(":")[0]) for n in document["nodes"]
-        )
-        assert (len(document["shards"]), len(copies)) == (shards, 2 * shards)
-
-    def read_server_info(self, *sections: str) -> list[Any]:
-        """Return INFO of the first node, the router and the sentinel of three hosts."""
-        found = []
-        for machine in self.machines[:3]:
-            for port in (7000, 6379, 26379):
-                with closing(self.connect(machine.host, port)) as client:
-                    found.append(client.info(*sections))
-        return found
-
-
-class Writer(Background):
-    """Writes through one host's router. Each write is a transaction on two slots."""
-
-    def __init__(self, site: Site, host: Host, prefix: str) -> None:
-        super().__init__()
-        self.acknowledged: list[str] = []
-        self.errors: list[str] = []
-        self._site = site
-        self._host = host
-        self._prefix = f"{prefix}:{host.ip}"
-
-    def run(self) -> None:
-        with self._site.laptop.inside(), closing(self._site.connect(self._host)) as client:
-            for number in count():
-                if self.stopping.wait(WRITE_INTERVAL_SECONDS):
-                    return
-                key = f"{self._prefix}:{number}"
-                try:
-                    transaction = client.pipeline()
-                    transaction.incr(f"{key}:a")
-                    transaction.incr(f"{key}:b")
-                    transaction.execute()
-                except redis.RedisError as error:
-                    self.errors.append(repr(error))
-                else:
-                    self.acknowledged += [f"{key}:a", f"{key}:b"]
-
-    def await_writes(self) -> None:
-        """Wait until further writes have been acknowledged."""
-        wanted = len(self.acknowledged) + 40
-        wait_until(lambda: len(self.acknowledged) >= wanted, "more writes", LIMIT_SECONDS)
-
-
-def assert_stored(site: Site, keys: Sequence[str]) -> None:
-    """Assert that each of these keys was incremented exactly once."""
-    with closing(site.connect(site.machines[1].host)) as client:
-        for at in range(0, len(keys), 1000):
-            chunk = keys[at : at + 1000]
-            assert dict(zip(chunk, client.mget(chunk), strict=True)) == dict.fromkeys(chunk, b"1")
-
-
-def list_acknowledged(writers: Sequence[Writer]) -> list[str]:
-    return [key for writer in writers for key in list(writer.acknowledged)]
-
-
-def read_files(folder: Path) -> dict[Path, tuple[bytes, int]]:
-    return {path: (path.read_bytes(), path.stat().st_mtime_ns) for path in folder.iterdir()}
+BULK_WRITES: Final = 10_000
 
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[Site]:
-    for program in ("systemd-nspawn", "redis-cli"):
+    for program in ("systemd-nspawn", "redis-cli", "keepalived", "curl"):
         require_program(program)
     if obstacle := find_obstacle():
         pytest.skip(obstacle)
-    with Network(5, subnet="10.0.0") as network, ExitStack() as stack:
-        site = Site(network, tmp_path)
-        for machine in site.machines:
-            stack.callback(machine.destroy)
-            machine.boot()
-        commit_version(site.checkout, 1)
-        with site.laptop.inside():
-            yield site
+    with open_site(tmp_path) as site:
+        yield site
 
 
-@pytest.mark.long
-@pytest.mark.timeout(1800)
 def test_the_production_guide(site: Site) -> None:
-    first, second, third, _ = site.machines
     site.follow("Deploy")
+    site.check(shards=3)
     site.follow("Connect your applications")
-    bulk = [f"bulk:{number}" for number in range(BULK_KEYS)]
-    with closing(site.connect(first.host)) as client:
-        client.mset(dict.fromkeys(bulk, 1))
-
-    writers = [Writer(site, each.host, "old") for each in (first, second, third)]
-    with writers[0], writers[1], writers[2]:
-        writers[0].await_writes()
-        # Unplugged first, so that the others hear nothing, as in a power cut.
-        site.network.cut([first.host], UNPLUG)
-        first.destroy()
-        for writer in writers[1:]:
-            writer.await_writes()
-        assert_stored(site, [*bulk, *list_acknowledged(writers)])
-        site.run("sentrio status || test $? = 1")
-        site.network.heal()
-        first.boot()
-        site.follow("Replace a lost host")
+    with Writer(site, "old") as writer:
+        load_bulk(site, writer)
+        for step in (replace_a_lost_host, fail_to_upgrade, upgrade, roll_back):
+            step(site, writer)
+            kill_a_master(site, writer)
+        site.follow("Spread the masters")
         site.check(shards=3)
-        assert [writer.errors for writer in writers[1:]] == [[], []]
-        assert_stored(site, [*bulk, *list_acknowledged(writers)])
-
-        before = {info["run_id"] for info in site.read_server_info("server")}
-        commit_version(site.checkout, 2)
-        site.follow("Upgrade")
-        site.check(shards=3)
-        assert before.isdisjoint(info["run_id"] for info in site.read_server_info("server"))
-        for machine, writer in zip(site.machines, writers, strict=False):
-            assert "sentrio-2.dist-info" in machine.run("ls /opt/sentrio/current/lib/*/*")
-            writer.await_writes()
-        saved = [*bulk, *list_acknowledged(writers)]
-        assert_stored(site, saved)
-
+        saved = list(writer.acknowledged)
         site.follow("Back up")
     backup = read_files(site.checkout / "backup")
 
-    for machine in (first, second, third):
+    start_over(site, saved)
+    with Writer(site, "new") as writer:
+        writer.acknowledged += saved
+        for step in (add_a_host, remove_a_host, renew_the_certificates):
+            step(site, writer)
+            kill_a_master(site, writer)
+    assert read_files(site.checkout / "backup") == backup
+    assert site.sections == []
+
+
+def test_a_running_host_is_replaced_and_a_dead_one_removed(site: Site) -> None:
+    for ip in ("10.0.0.4", "10.0.0.5"):
+        site.machines[ip].boot()
+    site.run(
+        "sentrio deploy 10.0.0.1 10.0.0.2 10.0.0.3 10.0.0.4 --memory 8gb --tls --yes "
+        "--address 10.0.0.100 --install wheels; . sentrio-deployment/admin.env"
+    )
+    site.check(shards=4)
+    with Writer(site, "key") as writer:
+        load_bulk(site, writer)
+        site.run("sentrio deploy --replace 10.0.0.1 10.0.0.5 --install wheels --yes")
+        site.check(shards=4)
+        assert_forgotten(site, "10.0.0.1")
+        kill_a_master(site, writer)
+
+        site.lose(site.machines["10.0.0.2"])
+        writer.await_writes()
+        plan = site.read_plan()
+        assert "10.0.0.2:7000 does not" in site.run("sentrio deploy --remove 10.0.0.3 --yes", 4)
+        assert site.read_plan() == plan
+        site.run("sentrio deploy --remove 10.0.0.2 --yes")
+        site.check(shards=3)
+        assert_forgotten(site, "10.0.0.2")
+        kill_a_master(site, writer)
+
+
+def load_bulk(site: Site, writer: Writer) -> None:
+    writes = [f"bulk:{number}" for number in range(BULK_WRITES)]
+    with closing(site.connect()) as client:
+        client.mset({f"{write}:{half}": 1 for write in writes for half in "ab"})
+    writer.acknowledged += writes
+
+
+def kill_a_master(site: Site, writer: Writer) -> None:
+    """Assert that a master is replaced without an error, and that all writes so far are stored."""
+
+    def list_masters() -> list[str]:
+        nodes = json.loads(site.run("sentrio cluster check --json --no-stray-keys || true"))["nodes"]
+        return [node["address"] for node in nodes if node["slots_count"]]
+
+    writer.await_writes()
+    errors = len(writer.errors)
+    ip, port = list_masters()[0].split(":")
+    unit = f"sentrio-node-{port}"
+    site.run(f"ssh {ip} 'systemctl kill --signal KILL {unit} && systemctl stop {unit}'")
+    writer.await_writes()
+    writer.verify()  # needs all shards, while the master is still down
+    site.run(f"ssh {ip} systemctl start {unit}; sentrio status --wait 120")
+    assert writer.errors[errors:] == []
+
+
+def assert_forgotten(site: Site, ip: str) -> None:
+    """Assert that a host runs nothing, and that no other host's configuration mentions it."""
+    assert site.machines[ip].run("pgrep -a 'sentrio|keepalived|python'") == ""
+    files = "/etc/sentrio /etc/systemd/system /var/lib/sentrio/*/nodes.conf"
+    for machine in site.list_planned():
+        assert machine.run(f"grep -rIwF {ip} {files}") == ""
+        sentinel = machine.run("cat /var/lib/sentrio/sentinel/sentinel.conf")
+        assert [line for line in sentinel.splitlines() if "known-" in line and f" {ip} " in line] == []
+
+
+def replace_a_lost_host(site: Site, writer: Writer) -> None:
+    lost = site.machines["10.0.0.1"]
+    for machine in site.list_planned()[1:]:
+        machine.run("systemctl stop sentrio-address")
+    wait_until(lambda: site.find_holders() == [lost], "the address to move", LIMIT_SECONDS)
+    for machine in site.list_planned()[1:]:
+        machine.run("systemctl start sentrio-address")
+    writer.await_writes()
+    site.lose(lost)
+    writer.await_writes()
+    writer.verify()
+    site.run("sentrio status", 1)
+    refusal = site.run("sentrio cluster failover --evacuate 10.0.0.2", 4)
+    assert "no majority" in refusal
+    errors = len(writer.errors)
+    site.machines["10.0.0.4"].boot()
+    site.follow("Replace a lost host")
+    site.check(shards=3)
+    assert_forgotten(site, "10.0.0.1")
+    assert writer.errors[errors:] == []
+
+
+def read_versions(site: Site) -> list[str]:
+    listing = "basename /opt/sentrio/current/lib/*/*/sentrio-*.dist-info .dist-info"
+    return [machine.run(listing).strip() for machine in site.list_planned()]
+
+
+def read_run_ids(site: Site) -> set[str]:
+    return {info["run_id"] for info in site.read_server_info("server")}
+
+
+def fail_to_upgrade(site: Site, _: Writer) -> None:
+    write_wheels(site.checkout / "broken-wheels", 9, has_broken_nodes=True)
+    output = site.run("sentrio deploy --install broken-wheels --yes", 1)
+    assert "the previous version runs again" in output, output
+    assert read_versions(site) == ["sentrio-1"] * 3
+
+
+def upgrade(site: Site, _: Writer) -> None:
+    before = read_run_ids(site)
+    write_wheels(site.checkout / "new-wheels", 2)
+    site.follow("Upgrade")
+    site.check(shards=3)
+    assert before.isdisjoint(read_run_ids(site))
+    assert read_versions(site) == ["sentrio-2"] * 3
+
+
+def roll_back(site: Site, _: Writer) -> None:
+    before = read_run_ids(site)
+    site.follow("Roll back")
+    assert len(read_run_ids(site) - before) == 3
+    assert read_versions(site) == ["sentrio-2", "sentrio-1", "sentrio-2"]
+
+
+def start_over(site: Site, saved: list[str]) -> None:
+    for machine in site.list_planned():
         machine.destroy()
-    for machine in (first, second, third):
+    for machine in site.list_planned():
         machine.boot()
     site.follow("Start over from a backup")
     site.check(shards=4)
-    assert_stored(site, saved)
-    with closing(site.connect(first.host)) as client:
+    assert set(read_writes(site, saved)) == {(b"1", b"1")}
+    with closing(site.connect()) as client:
         halves = Counter(key[:-2] for key in client.scan_iter("old:*", count=1000))
     assert set(halves.values()) == {2}, "the backup has torn a transaction"
 
-    with Writer(site, second.host, "new") as writer:
-        site.follow("Add a host")
-        form = "systemctl show --property=ActiveState,ExecMainStatus sentrio-form"
-        done = {"ActiveState=inactive", "ExecMainStatus=0"}
-        wait_until(
-            lambda: set(site.machines[3].run(form).split()) == done, "the new host", LIMIT_SECONDS
-        )
-        site.run("sentrio cluster failover --balance --yes")
-        site.check(shards=5)
 
-        def read_serials() -> set[str]:
-            return {info["tls_server_cert_serial"] for info in site.read_server_info("tls")}
-
-        serials = read_serials()
-        site.follow("Renew the certificates")
-        wait_until(lambda: serials.isdisjoint(read_serials()), "new certificates", LIMIT_SECONDS)
-        writer.await_writes()
+def add_a_host(site: Site, writer: Writer) -> None:
+    site.machines["10.0.0.5"].boot()
+    site.follow("Add a host")
+    site.check(shards=5)
     assert writer.errors == []
-    assert_stored(site, [*saved, *writer.acknowledged])
-    assert read_files(site.checkout / "backup") == backup
-    assert site.sections == []
+
+
+def remove_a_host(site: Site, _: Writer) -> None:
+    site.follow("Remove a host")
+    site.check(shards=4)
+    assert_forgotten(site, "10.0.0.4")
+
+
+def renew_the_certificates(site: Site, writer: Writer) -> None:
+    def read_serials() -> set[Any]:
+        return {info["tls_server_cert_serial"] for info in site.read_server_info("tls")}
+
+    serials, runs, errors = read_serials(), read_run_ids(site), len(writer.errors)
+    site.follow("Renew the certificates")
+    wait_until(lambda: serials.isdisjoint(read_serials()), "new certificates", LIMIT_SECONDS)
+    assert read_run_ids(site) == runs
+    assert writer.errors[errors:] == []
+
+
+def read_files(folder: Path) -> dict[Path, tuple[bytes, int]]:
+    return {path: (path.read_bytes(), path.stat().st_mtime_ns) for path in folder.iterdir()}

@@ -17,6 +17,7 @@ import trio
 from click.core import ParameterSource
 
 from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.cli.run import run_command
 from sentrio.cluster.operator.cli.options import ParsedType
 from sentrio.cluster.operator.deploy.folder import (
     ADMIN_NAME,
@@ -31,10 +32,15 @@ from sentrio.cluster.operator.deploy.plan import (
     DeploymentPlan,
     Host,
     add_hosts,
+    check_address,
     lay_out,
+    remove_host,
+    replace_host,
 )
+from sentrio.cluster.operator.deploy.rollout import Rollout
 from sentrio.cluster.operator.deployment.errors import EXIT_DONE, Refused, run_reporting_errors
 from sentrio.cluster.operator.tool.names import resolve_host
+from sentrio.cluster.operator.tool.options import confirmation_options
 from sentrio.help import CliCommand
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import Unreachable
@@ -71,6 +77,14 @@ def parse_name(text: str) -> str:
     raise ValueError(f"'{text}' is not an IP address or a host name. Leave out ports and users.")
 
 
+def parse_ip(text: str) -> str:
+    """Parse an IP address that a host can have. Raises ValueError."""
+    address = ipaddress.ip_address(text)
+    if address.is_unspecified or address.is_loopback or address.is_multicast or "%" in text:
+        raise ValueError(f"'{text}' is not an address at which other machines can reach a host.")
+    return str(address)
+
+
 def parse_archive(text: str) -> str:
     """Parse an s3:// URL or an absolute path, which need no quoting. Raises ValueError."""
     if not ARCHIVE.fullmatch(text):
@@ -102,9 +116,25 @@ class DeployRequest:
     compose: bool
     image: str
     archive: str | None
+    address: str | None
+    source: Path | None
     add: bool
+    replaced: Sequence[tuple[str, tuple[str, str]]]
+    removed: Sequence[str]
     overwrite: bool
+    yes: bool
+    dry_run: bool
     given: frozenset[str]
+
+    @property
+    def leaving(self) -> list[str]:
+        """The names of the hosts that are replaced or removed."""
+        return [*(old for old, _ in self.replaced), *self.removed]
+
+    @property
+    def connects(self) -> bool:
+        """Whether the command changes the hosts, and not only the folder."""
+        return bool(self.source or self.leaving)
 
 
 @click.command(
@@ -120,11 +150,13 @@ class DeployRequest:
         ),
     },
     exit_codes={
-        0: "The folders were written.",
-        1: "A file cannot be written.",
+        0: "The folders were written, and installed if that was asked for.",
+        1: "A file cannot be written, or a step has failed. The message says how to continue.",
         2: "The command line is wrong.",
-        4: "There are too few hosts, or they are too small, or the folder exists. Nothing was "
-        "written.",
+        3: "A server cannot be reached.",
+        4: "There are too few hosts, or they are too small, or the folder exists, or the change "
+        "would lose data or the sentinels' majority.",
+        5: "The plan was not confirmed.",
     },
 )
 @click.argument("hosts", type=ParsedType("host", parse_host), nargs=-1)
@@ -156,6 +188,12 @@ class DeployRequest:
     multiple=True,
     help="An extra name for all certificates, such as a load balancer's. Can be repeated.",
 )
+@click.option(
+    "--address",
+    type=ParsedType("ip", parse_ip),
+    help="An unused IP address in the hosts' subnet, for applications. keepalived moves it to a "
+    "host whose router is ready.",
+)
 @click.option("--compose", is_flag=True, help="Write compose files instead of systemd units.")
 @click.option("--image", default=DEFAULT_IMAGE, show_default=True, help="The image for --compose.")
 @click.option(
@@ -172,27 +210,62 @@ class DeployRequest:
     show_default=True,
     help="The folder to write.",
 )
+@click.option(
+    "--install",
+    "source",
+    type=click.Path(path_type=Path, exists=True),
+    metavar="SOURCE",
+    help="Write the folders, and install them on all hosts with ssh and sudo. SOURCE is a folder "
+    "of wheels, a wheel or a checkout. Hosts with another version are upgraded, one at a time.",
+)
 @click.option("--add", is_flag=True, help="Add the hosts to the deployment in the folder.")
+@click.option(
+    "--replace",
+    "replaced",
+    type=(ParsedType("host", parse_name), ParsedType("host", parse_host)),
+    multiple=True,
+    metavar="OLD NEW",
+    help="Move the processes of a host, dead or alive, to a new one. Needs --install. Can be "
+    "repeated.",
+)
+@click.option(
+    "--remove",
+    "removed",
+    type=ParsedType("host", parse_name),
+    multiple=True,
+    metavar="HOST",
+    help="Move the data off a host, dead or alive, and stop it. Uses ssh. Can be repeated.",
+)
 @click.option(
     "--overwrite",
     is_flag=True,
     help="Replace the hosts' folders. The passwords and the certificate authority are kept.",
 )
+@confirmation_options
 @click.pass_context
 def deploy(context: click.Context, /, **options: Any) -> None:
-    """Write the configuration for a cluster on three hosts or more.
+    """Configure, install, upgrade or change a cluster on three hosts or more.
 
     HOSTS are the addresses or names at which the hosts reach each other, each optionally followed
-    by =ZONE. The copies of a shard never share a host or a zone. The command connects to no host:
-    it prints what is left to do.
+    by =ZONE. The copies of a shard never share a host or a zone. Without --install or --remove, the
+    command connects to no host, and prints what is left to do.
     """
     given = [n for n in options if context.get_parameter_source(n) is ParameterSource.COMMANDLINE]
     request = DeployRequest(**options, given=frozenset(given))
 
     def work() -> int:
         plan, hosts = make_plan(request)
-        write_folder(request.folder, plan, hosts)
-        report(request, plan, hosts)
+        check_address(plan)
+        display = Display(yes=request.yes, dry_run=request.dry_run)
+        if request.connects:
+            run_command(partial(roll_out, request, plan, display), display)
+        elif request.dry_run:
+            show_plan(request, plan, display, "Would write")
+        else:
+            write_folder(request.folder, plan, hosts)
+            show_plan(request, plan, display, "Wrote")
+            show_commands(request, hosts, display)
+            show_address(request, plan, display)
         return EXIT_DONE
 
     context.exit(run_reporting_errors(work, partial(click.echo, err=True)))
@@ -201,34 +274,72 @@ def deploy(context: click.Context, /, **options: Any) -> None:
 def make_plan(request: DeployRequest) -> tuple[DeploymentPlan, Sequence[Host]]:
     """Return the plan, and the hosts whose folders to write. Raises Refused, UsageError."""
     folder, old = request.folder, read_plan(request.folder)
-    if not request.hosts and (request.add or not request.overwrite):
+    if request.leaving and (request.hosts or request.add):
+        raise click.UsageError("--replace and --remove take no further hosts.")
+    if request.replaced and not request.source:
+        raise click.UsageError("--replace needs --install SOURCE, the program for the new host.")
+    if not request.hosts and (request.add or not (request.overwrite or request.connects)):
         raise click.UsageError("Name the hosts: sentrio deploy HOST HOST HOST")
     if request.hosts and not request.add:
         if not request.overwrite and folder.exists() and any(folder.iterdir()):
             raise Refused(
                 f"{folder} is not empty. Use --add for further hosts, --overwrite to replace its "
-                "files, or --dir for another folder."
+                "files, --install without hosts to install them, or --dir for another folder."
             )
         plan = lay_out(_draft_plan(request, old), request.shards)
         return plan, plan.hosts
     if old is None:
         raise Refused(f"{folder} has no {PLAN_NAME}. Name the deployment's folder with --dir.")
-    fixed = (*FIXED_OPTIONS, "archive") if request.add else (*FIXED_OPTIONS, "memory", "shards")
+    fixed = [*FIXED_OPTIONS, *(["archive", "address"] if request.add else ["shards"])]
+    if not (request.add or request.replaced):
+        fixed.append("memory")
     if changed := [name for name in fixed if name in request.given]:
         raise click.UsageError(
             f"--{changed[0]} is taken from {folder / PLAN_NAME}. Leave it out, or to plan a new "
             "deployment, name all hosts and options with --overwrite."
         )
-    old = _add_names(replace(old, archive=request.archive or old.archive), request.tls_names)
+    old = replace(
+        _add_names(old, request.tls_names),
+        archive=request.archive or old.archive,
+        address=request.address or old.address,
+    )
     if not request.add:
-        return old, old.hosts
+        plan = _retire_hosts(request, old)
+        return plan, plan.hosts
     memory = request.memory if "memory" in request.given else old.hosts[-1].memory
-    plan = add_hosts(old, _resolve_hosts(request, memory), request.shards)
+    plan = add_hosts(old, _resolve_hosts(request.hosts, memory), request.shards)
     added = plan.hosts[len(old.hosts) :]
     for host in added:
-        if not request.overwrite and (folder / host.name).exists():
+        is_retired = any(host.name == each.name for each in old.retired)
+        if not (request.overwrite or is_retired) and (folder / host.name).exists():
             raise Refused(f"{folder / host.name} exists. Use --overwrite to replace its files.")
-    return plan, added
+    # The hosts that take turns in holding an address must all know each other.
+    return plan, plan.hosts if plan.address else added
+
+
+def _retire_hosts(request: DeployRequest, plan: DeploymentPlan) -> DeploymentPlan:
+    """Replace and remove hosts, except those that an earlier run has retired. Raises Refused."""
+    for name, successor in request.replaced:
+        if (old := _find_host(plan, name)) in plan.hosts:
+            memory = request.memory if "memory" in request.given else old.memory
+            plan = replace_host(plan, old, *_resolve_hosts([successor], memory))
+        elif not any(successor[0] in (host.name, host.ip) for host in plan.hosts):
+            raise Refused(
+                f"{name} has already left the plan. To bring in {successor[0]}, use --add, or "
+                "replace the host that has taken its place."
+            )
+    for name in request.removed:
+        if (old := _find_host(plan, name)) in plan.hosts:
+            plan = remove_host(plan, old)
+    return plan
+
+
+def _find_host(plan: DeploymentPlan, name: str) -> Host:
+    for host in (*plan.hosts, *plan.retired):
+        if name in (host.name, host.ip):
+            return host
+    names = ", ".join(host.name for host in plan.hosts)
+    raise Refused(f"The deployment has no host {name}. Its hosts are {names}.")
 
 
 def _draft_plan(request: DeployRequest, old: DeploymentPlan | None) -> DeploymentPlan:
@@ -239,7 +350,7 @@ def _draft_plan(request: DeployRequest, old: DeploymentPlan | None) -> Deploymen
             f"The deployment in {request.folder} has TLS. Add --tls, or use --dir for another one."
         )
     draft = DeploymentPlan(
-        _resolve_hosts(request, request.memory),
+        _resolve_hosts(request.hosts, request.memory),
         request.replicas,
         password=old.password if old else secrets.token_hex(SECRET_BYTES),
         cluster_secret=old.cluster_secret if old else secrets.token_hex(SECRET_BYTES),
@@ -248,6 +359,7 @@ def _draft_plan(request: DeployRequest, old: DeploymentPlan | None) -> Deploymen
         client_names=old.client_names if old else (),
         image=request.image if request.compose else "",
         archive=request.archive or (old.archive if old else ""),
+        address=request.address or (old.address if old else ""),
     )
     return _add_names(draft, request.tls_names)
 
@@ -258,10 +370,10 @@ def _add_names(plan: DeploymentPlan, names: Sequence[str]) -> DeploymentPlan:
     return replace(plan, client_names=tuple(dict.fromkeys((*plan.client_names, *names))))
 
 
-def _resolve_hosts(request: DeployRequest, memory: int) -> tuple[Host, ...]:
+def _resolve_hosts(names: Sequence[tuple[str, str]], memory: int) -> tuple[Host, ...]:
     """Look the names up here, since a host may take its own name for its loopback interface."""
     hosts = []
-    for name, zone in request.hosts:
+    for name, zone in names:
         try:
             ip = trio.run(resolve_host, name)
         except Unreachable as error:
@@ -272,12 +384,28 @@ def _resolve_hosts(request: DeployRequest, memory: int) -> tuple[Host, ...]:
     return tuple(hosts)
 
 
-def report(request: DeployRequest, plan: DeploymentPlan, hosts: Sequence[Host]) -> None:
-    """Print the plan, and the commands that are left to run."""
-    display, folder = Display(), shlex.quote(str(request.folder))
+async def roll_out(request: DeployRequest, plan: DeploymentPlan, display: Display) -> None:
+    """Show the plan, and bring the folder, the hosts and the cluster into line with it."""
+    leaving = [_find_host(plan, name) for name in request.leaving]
+    new = [_find_host(plan, name) for _, (name, _) in request.replaced]
+    rollout = Rollout(request.folder, plan, request.source, leaving, display)
+    show_plan(request, plan, display, "The plan for")
+    await rollout.check(new)
+    if not request.dry_run:
+        display.confirm("Change the hosts?")
+        display.yes = True
+        write_folder(request.folder, plan, plan.hosts)
+        await rollout.run()
+        display.step(f"\nFor `sentrio status`, `top` and `cluster`, run: {_format_login(request)}")
+        show_address(request, plan, display)
+
+
+def show_plan(request: DeployRequest, plan: DeploymentPlan, display: Display, verb: str) -> None:
+    """Print the hosts, and what is unwise about them. ``verb`` precedes the folder's name."""
+    folder = shlex.quote(str(request.folder))
     replicas = f"{plan.replicas} replica{'' if plan.replicas == 1 else 's'}"
     display.step(
-        f"Wrote {folder}: {plan.shards} shard{'' if plan.shards == 1 else 's'} with {replicas} and "
+        f"{verb} {folder}: {plan.shards} shard{'' if plan.shards == 1 else 's'} with {replicas} and "
         f"room for {human_size(plan.maxmemory)} of data each"
     )
     rows = [
@@ -301,18 +429,35 @@ def report(request: DeployRequest, plan: DeploymentPlan, hosts: Sequence[Host]) 
             "The hosts' memory is assumed. If they have more, repeat this command with "
             "--overwrite and --memory."
         )
-    source = " sentrio" if request.hosts else ""
+
+
+def show_commands(request: DeployRequest, hosts: Sequence[Host], display: Display) -> None:
+    """Print the commands that install the folders of these hosts."""
+    source = " SOURCE" if request.hosts else ""
     display.step(
-        "\nWith a checkout of Sentrio in ~/sentrio on each host, run:"
-        if source
-        else "\nTo install the new files, run:"
+        "\nTo install them, run `sentrio deploy --install SOURCE`. Or copy SOURCE to each host, "
+        "and run:"
     )
     for host in hosts:
         target = f"[{host.name}]:" if ":" in host.name else f"{host.name}:"
         copy = shlex.join(["scp", "-r", str(request.folder / host.name), target])
         display.say(f"  {copy} && ssh {host.name} sudo ./{host.name}/{INSTALLER_NAME}{source}")
     display.step("\nThe cluster forms itself once the hosts are up. To wait for that:")
-    display.say(f"  . {shlex.quote(str(request.folder / ADMIN_NAME))} && sentrio status --wait 120")
-    display.step("\nApplications connect to the router of any host:")
-    address = Address(hosts[0].name, ROUTER_PORT)
+    display.say(f"  {_format_login(request)} && sentrio status --wait 120")
+
+
+def show_address(request: DeployRequest, plan: DeploymentPlan, display: Display) -> None:
+    """Print the applications' URL, with a warning if it depends on one host."""
+    display.step("\nApplications connect to:")
+    address = Address(plan.address or plan.hosts[0].name, ROUTER_PORT)
     display.say(f"  {format_url(request.folder, plan, address, ':$SENTRIO_APP_PASSWORD@')}")
+    if not plan.address:
+        display.warn(
+            "That address fails with its host. For one that survives, run `sentrio deploy "
+            f"--overwrite --address IP`, or put a TCP load balancer in front of port {ROUTER_PORT} "
+            "of all hosts."
+        )
+
+
+def _format_login(request: DeployRequest) -> str:
+    return f". {shlex.quote(str(request.folder / ADMIN_NAME))}"

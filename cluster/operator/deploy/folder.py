@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
+from sentrio.cluster.operator.deploy.address import list_address_files
 from sentrio.cluster.operator.deploy.compose import format_compose_file
 from sentrio.cluster.operator.deploy.installer import format_installer
 from sentrio.cluster.operator.deploy.plan import FIRST_NODE_PORT, DeploymentPlan, Host
@@ -49,7 +50,9 @@ def read_plan(folder: Path) -> DeploymentPlan | None:
     path = folder / PLAN_NAME
     try:
         fields = json.loads(path.read_bytes())
-        return DeploymentPlan(**{**fields, "hosts": tuple(Host(**h) for h in fields["hosts"])})
+        fields["hosts"] = tuple(Host(**host) for host in fields["hosts"])
+        fields["retired"] = tuple(Host(**host) for host in fields.get("retired", ()))
+        return DeploymentPlan(**fields)
     except FileNotFoundError:
         return None
     except (OSError, ValueError, KeyError, TypeError) as error:
@@ -108,6 +111,16 @@ def _read_authority(folder: Path) -> KeyPair | None:
         ) from None
 
 
+def _read_archive_variables(folder: Path) -> dict[str, str]:
+    """Return the environment, with the archiver's earlier settings as defaults.
+
+    The archiver thus keeps the keys of its store when it moves to another host.
+    """
+    paths = sorted(folder.glob("*/archiver.env"), key=lambda path: path.stat().st_mtime)
+    lines = paths[-1].read_text().splitlines() if paths else []
+    return {name: value for name, _, value in (line.partition("=") for line in lines)} | os.environ
+
+
 def _list_host_files(
     folder: Path, plan: DeploymentPlan, host: Host, authority: KeyPair | None
 ) -> dict[str, bytes]:
@@ -115,15 +128,17 @@ def _list_host_files(
     texts = {Path(each.config_path).name: each.config for each in services if each.config}
     texts["form.env"] = format_form_environment(plan)
     if any(service.kind == "archiver" for service in services):
-        texts["archiver.env"] = format_archiver_environment(plan, os.environ)
+        texts["archiver.env"] = format_archiver_environment(plan, _read_archive_variables(folder))
     texts[INSTALLER_NAME] = format_installer(plan, host, services)
     if plan.image:
         texts["compose.yml"] = format_compose_file(plan, services)
     else:
         texts |= {f"systemd/{name}": text for name, text in format_units(services).items()}
+    if plan.address:
+        texts |= list_address_files(plan, host)
     files = {name: text.encode() for name, text in texts.items()}
     if authority is not None:
-        names = dict.fromkeys((host.ip, host.name, *plan.client_names))
+        names = dict.fromkeys(filter(None, (host.ip, host.name, plan.address, *plan.client_names)))
         try:
             issued = issue_certificate(authority, host.ip, names, CERTIFICATE_DAYS)
         except (ValueError, TypeError) as error:

@@ -1,4 +1,8 @@
-"""The shell script `install` in a host's folder, which puts the files in place and starts them."""
+"""The shell script `install` in a host's folder, which puts the files in place and starts them.
+
+It also upgrades the host: it hands over the masters, restarts the servers, waits until the cluster
+is healthy, and otherwise goes back to the previous release.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +11,7 @@ from collections.abc import Sequence
 from string import Template
 from typing import Final
 
+from sentrio.cluster.operator.deploy.address import ADDRESS_UNIT
 from sentrio.cluster.operator.deploy.compose import OWNER
 from sentrio.cluster.operator.deploy.plan import MIB, DeploymentPlan, Host
 from sentrio.cluster.operator.deploy.services import (
@@ -16,9 +21,11 @@ from sentrio.cluster.operator.deploy.services import (
     FORM_ENVIRONMENT,
     TLS_FOLDER,
     Service,
+    list_tls_options,
 )
 from sentrio.cluster.operator.deploy.systemd import RELEASES, TARGET, name_unit
 
+HEALTH_TIMEOUT_SECONDS: Final = 600
 VISIBLE_MEMORY: Final = 0.9
 """MemTotal shows at least this fraction of the memory. The kernel reserves the rest."""
 
@@ -32,10 +39,14 @@ class Script(Template):
 BEGINNING: Final = r"""#!/bin/sh
 # Installs and starts Sentrio on @name. Run it there, as root:
 #
-#   ./install SOURCE   Install or upgrade the program from @sources, and restart the servers.
-#   ./install          Renew certificates, replace missing files, and start what is not running.
+#   ./install SOURCE      Install the program from @sources, or upgrade it.
+#   ./install --rollback  Go back to the version before the last upgrade.
+#   ./install             Renew certificates and addresses, and start what is not running.
 #
-# Data and config files that exist are never replaced, since the servers maintain them.
+#   --wait SECONDS        How long the cluster may take to become healthy in an upgrade (@wait).
+#   --prepare             Only start the servers: upgrade nothing, and do not join the cluster.
+#
+# Data is never replaced, and in config files only addresses are, since the servers maintain them.
 set -eu
 umask 022
 
@@ -50,10 +61,27 @@ put() {
     mv -f "$4.new" "$4"
 }
 
+# Copy one line to an installed file, and fail if the file already has it: adopt PREFIX FROM TO
+# The file is written in place, since a container may have mounted it.
+adopt() {
+    line=$(grep "^$1" "$2")
+    grep -qxF "$line" "$3" && return 1
+    text=$(awk -v prefix="$1" -v line="$line" '{ print index($0, prefix) == 1 ? line : $0 }' "$3")
+    printf '%s\n' "$text" >"$3"
+}
+
 [ "$(id -u)" = 0 ] || fail "This needs root. Run it with sudo."
-[ $# -le 1 ] || fail "Usage: ./install [SOURCE]"
-source=
-[ $# = 0 ] || source=$(realpath -e "$1") || fail "Copy @sources of Sentrio to this host first."
+source= mode= wait=@wait
+while [ $# -gt 0 ]; do
+    case $1 in
+        --rollback | --prepare) mode=${1#--} ;;
+        --wait) wait=${2:?needs a number of seconds} && shift ;;
+        -*) fail "Usage: ./install [--wait SECONDS] [--prepare] [SOURCE | --rollback]" ;;
+        *) source=$(realpath -e "$1") || fail "Copy @sources to this host first." ;;
+    esac
+    shift
+done
+[ "$mode" != rollback ] || [ -z "$source" ] || fail "--rollback takes no SOURCE."
 cd "$(dirname "$0")"
 
 ip -o address | grep -qF " @ip/" ||
@@ -62,6 +90,9 @@ memory=$(awk '$1 == "MemTotal:" { print int($2 / 1024) }' /proc/meminfo)
 [ "$memory" -ge @min_memory ] ||
     fail "The limits are for @memory MB of memory, but this host has $memory." \
         "Run sentrio deploy again with --overwrite and a lower --memory."
+"""
+CHECK_KEEPALIVED: Final = r"""[ -x /usr/sbin/keepalived ] && [ -x /usr/bin/curl ] ||
+    fail "The address @address needs keepalived and curl: apt install keepalived curl"
 """
 CHECK_MAXMEMORY: Final = r"""
 # The limits of the processes are replaced, but the config files are not.
@@ -73,34 +104,136 @@ for path in @configs; do
             "First run CONFIG SET maxmemory @maxmemory and CONFIG REWRITE on all nodes."
 done
 """
-SYSTEMD_PROGRAM: Final = r"""
-# Each installation has a folder of its own, so that running servers never see their code change.
-if [ -n "$source" ]; then
-    release=@releases/$(date -u +%Y%m%d-%H%M%S)
-    echo "Installing $source into $release"
+# The two ways to run the servers define the same shell functions.
+SYSTEMD_FUNCTIONS: Final = r"""
+# Install $source as a release: build RELEASE
+build() {
+    python3 -m venv "$1" || return
     # A checkout has the versions of the dependencies with which it was tested.
     if [ -f "$source/constraints.txt" ]; then
-        install -D -m 644 "$source/constraints.txt" "$release/constraints.txt"
-        export PIP_CONSTRAINT="$release/constraints.txt"
-        export PIP_BUILD_CONSTRAINT="$PIP_CONSTRAINT"
+        cp "$source/constraints.txt" "$1"
+        export PIP_CONSTRAINT="$1/constraints.txt" PIP_BUILD_CONSTRAINT="$1/constraints.txt"
     fi
-    if ! { python3 -m venv "$release" && "$release/bin/pip" install -q "${source}[search]"; }; then
-        rm -rf "$release"
-        fail "Nothing was changed. The installation needs Python 3.11 or later with venv."
-    fi
-    "$release/bin/sentrio" --version
-    ln -sfn "$release" @releases/current
+    if [ -d "$source" ] && [ ! -f "$source/pyproject.toml" ]; then
+        "$1/bin/pip" install -q --no-index --find-links "$source" 'sentrio[search]'
+    else
+        "$1/bin/pip" install -q "${source}[search]"
+    fi && "$1/bin/sentrio" --version
+}
+
+# Run a command of a release against the cluster: operate RELEASE WORD...
+operate() (
+    program=$1/bin/sentrio && shift
+    set -a && . @form_environment
+    SENTRIO_URL="@nodes" exec "$program" "$@@" @tls_options
+)
+
+choose() {
+    ln -sfn "$1" @releases/current
     ln -sf @releases/current/bin/sentrio /usr/local/bin/sentrio
-fi
-[ -x @releases/current/bin/sentrio ] ||
+}
+
+start() {
+    install -m 644 systemd/* /etc/systemd/system/
+    systemctl daemon-reload
+    systemctl enable --quiet @target
+    if [ "$mode" = prepare ]; then
+        systemctl start @server_units
+    else
+        systemctl start @target @units
+    fi
+}
+
+# The router hands its sockets to a successor, so it refuses no connection.
+restart() {
+    timeout "$wait" systemctl restart @restarted_units || return
+    old=$(systemctl show --value --property MainPID sentrio-router)
+    systemctl reload-or-restart sentrio-router || return
+    for _ in $(seq "$wait"); do
+        [ "$(systemctl show --value --property MainPID sentrio-router)" = "$old" ] || return 0
+        sleep 1
+    done
+    return 1
+}
+
+restart_router() {
+    systemctl try-restart sentrio-router
+}
+
+logs="journalctl -u 'sentrio-*'"
+[ -n "$source" ] || [ -x @releases/current/bin/sentrio ] ||
     fail "Sentrio is not installed yet. Name @sources: ./install SOURCE"
 owner=sentrio
 id sentrio >/dev/null 2>&1 ||
     useradd --system --user-group --home-dir @data --shell /bin/false sentrio
 """
-COMPOSE_PROGRAM: Final = r"""
-[ -z "$source" ] || docker build --file "$source/deploy/Dockerfile" --tag @image "$source"
+COMPOSE_FUNCTIONS: Final = r"""
+compose() {
+    docker compose --file @config/compose.yml "$@@"
+}
+
+# Build $source as a release, whose folder only stands for its image: build RELEASE
+build() {
+    wheels=
+    ! ls "$source"/dist/*.whl >/dev/null 2>&1 || wheels=dist
+    docker build --file "$source/deploy/Dockerfile" --build-arg "WHEELS=$wheels" \
+        --tag "sentrio-release:${1##*/}" "$source" && install -d "$1"
+}
+
+# Run a command of a release against the cluster: operate RELEASE WORD...
+operate() {
+    image=sentrio-release:${1##*/} && shift
+    docker run --rm --network host --env-file @form_environment --env SENTRIO_URL="@nodes" \
+        --volume @config:@config:ro "$image" sentrio "$@@" @tls_options
+}
+
+choose() {
+    docker tag "sentrio-release:${1##*/}" @image
+    ln -sfn "$1" @releases/current
+}
+
+start() {
+    put root 644 compose.yml @config/compose.yml
+    if [ "$mode" = prepare ]; then
+        compose up --detach --no-recreate @server_names
+    else
+        compose up --detach
+    fi
+}
+
+# A container cannot hand over its sockets, so the address moves to another host first.
+restart() {
+    systemctl stop @address_unit 2>/dev/null || true
+    compose up --detach
+}
+
+restart_router() {
+    compose restart router
+}
+
+logs="docker compose -p sentrio logs"
 owner=@owner
+"""
+BUILD: Final = r"""
+# Each release has a folder of its own, so that running servers never see their code change. It is
+# named after the source's content, so that installing the same source again restarts nothing.
+current=$(readlink @releases/current || true)
+release=$current
+if [ "$mode" = rollback ]; then
+    release=$(readlink @releases/previous) || fail "This host has not been upgraded yet."
+elif [ -n "$source" ]; then
+    digest=$(find "$source" -name .git -prune -o -type f -exec sha256sum {} + | cut -c 1-64 | sort)
+    release=@releases/$(echo "$digest" | sha256sum | cut -c 1-12)
+    if [ ! -e "$release/complete" ]; then
+        echo "Installing $source into $release"
+        if ! build "$release"; then
+            rm -rf "$release"
+            fail "$source cannot be installed. Nothing was changed."
+        fi
+        touch "$release/complete"
+    fi
+    [ -n "$current" ] || { choose "$release" && current=$release; }
+fi
 """
 FILES: Final = r"""
 install -d -m 755 @config @data
@@ -111,6 +244,9 @@ for path in @configs; do
     [ -e "$path" ] || put "$owner" 600 "$(basename "$path")" "$path"
 done
 [ -e @form_environment ] || put root 600 form.env @form_environment
+adopt 'cluster ' router.conf @config/router.conf || true
+has_new_address=
+! adopt 'bind ' router.conf @config/router.conf || has_new_address=yes
 
 # Without this, the kernel may refuse the fork for a snapshot.
 install -d /etc/sysctl.d
@@ -119,6 +255,7 @@ sysctl -q -p /etc/sysctl.d/60-sentrio.conf || echo "install: Set vm.overcommit_m
 """
 ARCHIVER: Final = r"""
 [ -e @archiver_environment ] || put root 600 archiver.env @archiver_environment
+adopt SENTRIO_URL= archiver.env @archiver_environment || true
 """
 ARCHIVE_FOLDER: Final = r"""[ -d @archive ] || install -d -o "$owner" -g "$owner" -m 700 @archive
 """
@@ -128,32 +265,82 @@ for name in ca.crt tls.key tls.crt; do
     put root 640 "tls/$name" "@tls/$name"
 done
 """
-SYSTEMD_START: Final = r"""
-install -m 644 systemd/* /etc/systemd/system/
+ADDRESS_FILES: Final = r"""
+# The router listens at the address before its host holds it.
+echo 'net.@family.ip_nonlocal_bind = 1' >/etc/sysctl.d/60-sentrio-address.conf
+sysctl -q -p /etc/sysctl.d/60-sentrio-address.conf
+interface=$(ip -o address | awk 'index($0, " @ip/") { print $2; exit }')
+sed "s/INTERFACE/$interface/" keepalived.conf >keepalived.conf.local
+install -m 644 systemd/@address_unit /etc/systemd/system/
 systemctl daemon-reload
-systemctl enable --quiet @target
-[ -z "$source" ] || systemctl stop @units
-systemctl start @target @units
-echo "Sentrio is running on @name. Its logs: journalctl -u 'sentrio-*'"
+if ! cmp -s keepalived.conf.local @config/keepalived.conf; then
+    put root 644 keepalived.conf.local @config/keepalived.conf
+    ! systemctl is-active --quiet @address_unit || systemctl reload @address_unit
+fi
 """
-COMPOSE_START: Final = r"""
-put root 644 compose.yml @config/compose.yml
-docker compose --file @config/compose.yml up --detach
-echo "Sentrio is running on @name. Its logs: docker compose -p sentrio logs"
+START: Final = r"""
+[ -z "$has_new_address" ] || restart_router
+if [ "$mode" = prepare ]; then
+    start
+    exit
+fi
+
+# The file `unfinished` makes the next run continue one that was interrupted. A rollback must not
+# depend on the release that it leaves, which may not even start.
+unfinished=@releases/unfinished
+if [ "$release" != "$current" ]; then
+    if [ "$mode" != rollback ] && [ ! -e $unfinished ]; then
+        start
+        operate "$release" status --wait "$wait" >/dev/null ||
+            fail "The cluster is not healthy: see sentrio status. This host was not upgraded."
+        ln -sfn "$current" @releases/previous
+    fi
+    operate "$release" cluster failover --evacuate @ip --yes ||
+        fail "The cluster cannot do without this host now. Its version has not changed."
+    touch $unfinished
+    choose "$release"
+fi
+if [ -e $unfinished ]; then
+    echo "Restarting the servers with $release"
+    previous=$(readlink @releases/previous)
+    if ! { restart && operate "$release" status --wait "$wait"; }; then
+        [ "$release" != "$previous" ] || fail "The cluster is not healthy yet. See: $logs"
+        echo "install: The cluster did not become healthy. Going back to $previous" >&2
+        operate "$previous" cluster failover --evacuate @ip --yes || true
+        choose "$previous"
+        restart && operate "$previous" status --wait "$wait" ||
+            fail "The cluster is not healthy with the previous version either. See: $logs"
+        has_failed=yes
+    fi
+    rm $unfinished
+fi
+start
+"""
+START_ADDRESS: Final = r"""systemctl enable --quiet --now @address_unit
+"""
+ENDING: Final = r"""
+[ -z "${has_failed-}" ] || fail "The upgrade failed, and the previous version runs again: $logs"
+echo "Sentrio is running on @name. Its logs: $logs"
 """
 
 
 def format_installer(plan: DeploymentPlan, host: Host, services: Sequence[Service]) -> str:
     """Return the script."""
+    servers = [service for service in services if service.config]
     parts = [
         BEGINNING,
+        CHECK_KEEPALIVED if plan.address else "",
         CHECK_MAXMEMORY if host.nodes else "",
-        COMPOSE_PROGRAM if plan.image else SYSTEMD_PROGRAM,
+        COMPOSE_FUNCTIONS if plan.image else SYSTEMD_FUNCTIONS,
+        BUILD,
         FILES,
         ARCHIVER if any(service.kind == "archiver" for service in services) else "",
         ARCHIVE_FOLDER if any(service.archive for service in services) else "",
         CERTIFICATES if plan.tls else "",
-        COMPOSE_START if plan.image else SYSTEMD_START,
+        ADDRESS_FILES if plan.address else "",
+        START,
+        START_ADDRESS if plan.address else "",
+        ENDING,
     ]
     return Script("".join(parts)).substitute(
         name=host.name,
@@ -162,7 +349,8 @@ def format_installer(plan: DeploymentPlan, host: Host, services: Sequence[Servic
         min_memory=int(host.memory * VISIBLE_MEMORY) // MIB,
         node_memory=host.node_memory if host.nodes else 0,
         maxmemory=f"{plan.maxmemory // MIB}mb",
-        sources="a checkout" if plan.image else "a checkout or a wheel",
+        sources="a checkout" if plan.image else "a folder of wheels, a wheel or a checkout",
+        wait=HEALTH_TIMEOUT_SECONDS,
         releases=RELEASES,
         image=shlex.quote(plan.image),
         owner=OWNER,
@@ -176,4 +364,12 @@ def format_installer(plan: DeploymentPlan, host: Host, services: Sequence[Servic
         configs=" ".join(service.config_path for service in services if service.config),
         target=TARGET,
         units=" ".join(map(name_unit, services)),
+        server_units=" ".join(map(name_unit, servers)),
+        server_names=" ".join(service.name for service in servers),
+        restarted_units=" ".join(name_unit(each) for each in services if each.kind != "router"),
+        nodes=" ".join(map(str, plan.nodes)),
+        tls_options=" ".join(list_tls_options(plan)),
+        address=plan.address,
+        address_unit=ADDRESS_UNIT,
+        family="ipv6" if ":" in plan.address else "ipv4",
     )

@@ -72,7 +72,8 @@ class DeploymentPlan:
     All nodes have the same ``maxmemory``, since any of them may have to hold any shard.
     ``client_names`` are in all certificates, beside each host's own. ``protected_control`` is off
     in plans that predate it, whose sentinels log in with the password. ``archive`` is an absolute
-    path on the first host or an s3:// URL, or empty.
+    path on the first host or an s3:// URL, or empty. ``address`` is the IP address that moves
+    between the routers' hosts, or empty. ``retired`` are the hosts that were removed or replaced.
     """
 
     hosts: tuple[Host, ...]
@@ -85,6 +86,8 @@ class DeploymentPlan:
     image: str = ""
     maxmemory: int = 0
     archive: str = ""
+    address: str = ""
+    retired: tuple[Host, ...] = ()
 
     @property
     def operator_password(self) -> str:
@@ -157,7 +160,68 @@ def add_hosts(plan: DeploymentPlan, hosts: Sequence[Host], shards: int | None) -
     for host in placed:
         if host.nodes:
             _check_room(host, plan.maxmemory)
-    return replace(plan, hosts=(*plan.hosts, *placed))
+    return _with_hosts(plan, [*plan.hosts, *placed])
+
+
+def replace_host(plan: DeploymentPlan, old: Host, new: Host) -> DeploymentPlan:
+    """Return the plan in which a new host has all processes of an old one. Raises Refused."""
+    if new.ip == old.ip:
+        raise Refused(
+            f"{new.name} has the address of {old.name}, so the plan stays the same. To install a "
+            "new host at that address, leave out --replace."
+        )
+    new = replace(new, zone=new.zone or old.zone, nodes=old.nodes, has_sentinel=old.has_sentinel)
+    _check_hosts([*plan.hosts, new])
+    if new.nodes:
+        _check_room(new, plan.maxmemory)
+    return _check_spread(_with_hosts(plan, [new if host == old else host for host in plan.hosts]))
+
+
+def remove_host(plan: DeploymentPlan, old: Host) -> DeploymentPlan:
+    """Return the plan without a host, with as many shards as the other nodes make. Raises Refused.
+
+    The host's sentinel moves to a host that has none, if there is such a host.
+    """
+    hosts = [host for host in plan.hosts if host != old]
+    if len(hosts) < MIN_HOSTS:
+        raise Refused(
+            f"Without {old.name}, the sentinels would lose their majority if one of the "
+            f"{len(hosts)} other hosts failed. Replace the host instead, with --replace."
+        )
+    if old.has_sentinel and (free := [host for host in hosts if not host.has_sentinel]):
+        used = Counter(host.domain for host in hosts if host.has_sentinel)
+        heir = min(free, key=lambda host: used[host.domain])
+        hosts[hosts.index(heir)] = replace(heir, has_sentinel=True)
+    return _check_spread(_with_hosts(plan, hosts))
+
+
+def _with_hosts(plan: DeploymentPlan, hosts: Sequence[Host]) -> DeploymentPlan:
+    addresses = {host.ip for host in hosts}
+    retired = [host for host in (*plan.retired, *plan.hosts) if host.ip not in addresses]
+    return replace(plan, hosts=tuple(hosts), retired=tuple(retired))
+
+
+def _check_spread(plan: DeploymentPlan) -> DeploymentPlan:
+    """Return the plan if all copies of each shard can be in different domains. Raises Refused."""
+    domains = Counter(host.domain for host in plan.hosts for _ in range(host.nodes))
+    usable = sum(min(nodes, plan.shards) for nodes in domains.values())
+    if not plan.shards or usable < plan.shards * (plan.replicas + 1):
+        kind = "zones" if plan.hosts[0].zone else "hosts"
+        raise Refused(
+            f"The remaining nodes could not give each shard {plan.replicas + 1} copies in "
+            f"different {kind}. Replace the host instead{', in its zone' * (kind == 'zones')}."
+        )
+    return plan
+
+
+def check_address(plan: DeploymentPlan) -> None:
+    """Raise Refused if the hosts cannot take turns in holding the plan's address."""
+    for host in plan.hosts if plan.address else ():
+        if host.ip == plan.address or (":" in host.ip) != (":" in plan.address):
+            raise Refused(
+                f"{plan.address} cannot move to and from {host.name}. --address needs an unused "
+                "address in the hosts' subnet."
+            )
 
 
 def _check_hosts(hosts: Sequence[Host]) -> None:

@@ -169,18 +169,19 @@ def _describe_form(plan: DeploymentPlan) -> Service:
     arguments = [
         *("cluster", "form", *map(str, plan.nodes), "--replicas", str(plan.replicas)),
         *("--wait", str(FORM_WAIT_SECONDS), "--yes"),
-        *_list_tls_options(plan),
+        *list_tls_options(plan),
     ]
     return Service("form", "Forms or joins the Sentrio cluster", arguments, SENTINEL_MEMORY)
 
 
 def _describe_archiver(plan: DeploymentPlan) -> Service:
-    arguments = ["cluster", "backup", "--follow", plan.archive, *_list_tls_options(plan)]
+    arguments = ["cluster", "backup", "--follow", plan.archive, *list_tls_options(plan)]
     folder = plan.archive if plan.archive.startswith("/") else ""
     return Service("archiver", "Sentrio archiver", arguments, ARCHIVER_MEMORY, archive=folder)
 
 
-def _list_tls_options(plan: DeploymentPlan) -> list[str]:
+def list_tls_options(plan: DeploymentPlan) -> list[str]:
+    """Return the options with which a command on a host trusts the servers."""
     return ["--tls", "--cacert", f"{TLS_FOLDER}/ca.crt"] if plan.tls else []
 
 
@@ -208,7 +209,7 @@ def _describe_access(
     yield f"dir {DATA_FOLDER}/{name}"
     yield f"metrics-bind {' '.join(dict.fromkeys((host.ip, LOOPBACK)))}"
     yield f"metrics-port {metrics_port}"
-    yield f"bind {host.ip}"
+    yield f"bind {host.ip} {plan.address if name == 'router' else ''}".rstrip()
     yield f"port {0 if plan.tls else port}"
     yield f"requirepass {plan.password}"
     yield f"cluster-secret {plan.cluster_secret}"

@@ -30,7 +30,13 @@ OOMPolicy=continue
 OOMScoreAdjust=-500
 """,
     "sentinel": f"{SERVER}TimeoutStopSec=20s\nOOMScoreAdjust=-900\n",
-    "router": f"{SERVER}TimeoutStopSec=20s\nOOMScoreAdjust=-500\n",
+    "router": f"""{SERVER}\
+TimeoutStopSec=20s
+OOMScoreAdjust=-500
+# The router starts a successor, which takes over its sockets and becomes the main process.
+ExecReload=/bin/kill -USR2 $MAINPID
+NotifyAccess=all
+""",
     "form": f"""\
 Type=exec
 EnvironmentFile={FORM_ENVIRONMENT}

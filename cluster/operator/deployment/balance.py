@@ -1,28 +1,55 @@
-"""Finds the failovers that would spread a cluster's masters evenly over its hosts."""
+"""Finds the failovers that spread a cluster's masters over its hosts, or clear one host."""
 
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Mapping
 
+from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.deployment.topology import Member, Topology
 
 
-def plan_promotions(topology: Topology) -> list[Member]:
-    """Return the replicas to promote, at most one of each shard.
+def plan_promotions(topology: Topology, zones: Mapping[str, str] | None = None) -> list[Member]:
+    """Return the replicas to promote, at most one of each shard. ``zones`` are by node ID.
 
     Masters accumulate on the hosts that were not the last to fail or restart. Each promotion moves
-    a master to a host that has at least two fewer, by way of other hosts if it takes that.
+    a master to a host that has at least two fewer, by way of other hosts if it takes that. One
+    fewer is enough if the host's zone has at least two fewer.
     """
-    shards = [
+    shards = _list_shards(topology)
+    by_host = {m.address.host: (zones or {}).get(m.id, "") for m in topology.members.values()}
+    chosen = [shard[0] for shard in shards]
+    while moves := _find_moves(shards, chosen, by_host):
+        for number, member in moves:
+            chosen[number] = member
+    return [member for member in chosen if not member.is_master]
+
+
+def plan_evacuation(topology: Topology, host: str) -> list[Member]:
+    """Return a replica on another host for each master on this one. Raises Refused."""
+    shards = _list_shards(topology)
+    masters = Counter(shard[0].address.host for shard in shards)
+    promoted = []
+    for master, *replicas in shards:
+        if master.address.host == host:
+            elsewhere = [replica for replica in replicas if replica.address.host != host]
+            if not elsewhere:
+                raise Refused(
+                    f"{master.name} has no replica on another host that has all its data. Start "
+                    "one, or wait until it has caught up."
+                )
+            promoted.append(min(elsewhere, key=lambda replica: masters[replica.address.host]))
+            masters[promoted[-1].address.host] += 1
+    return promoted
+
+
+def _list_shards(topology: Topology) -> list[list[Member]]:
+    """Return each master with slots, followed by the replicas that could replace it now."""
+    return [
         [master, *(each for each in topology.replicas_of(master.id) if _is_ready(topology, each))]
         for master in topology.masters()
         if master.me.slots
     ]
-    chosen = [shard[0] for shard in shards]
-    while moves := _find_moves(shards, chosen):
-        for number, member in moves:
-            chosen[number] = member
-    return [member for member in chosen if not member.is_master]
 
 
 def _is_ready(topology: Topology, replica: Member) -> bool:
@@ -30,14 +57,18 @@ def _is_ready(topology: Topology, replica: Member) -> bool:
     return topology.is_caught_up(replica.id) and not is_excluded and not replica.failed_commands
 
 
-def _find_moves(shards: list[list[Member]], chosen: list[Member]) -> list[tuple[int, Member]]:
-    """Return the shortest chain of changes of master that relieves a crowded host, if any does."""
+def _find_moves(
+    shards: list[list[Member]], chosen: list[Member], zones: Mapping[str, str]
+) -> list[tuple[int, Member]]:
+    """Return the shortest chain of changes of master that relieves a crowded host or zone."""
     masters = Counter(member.address.host for member in chosen)
+    in_zone = Counter(zones[member.address.host] for member in chosen)
     for start, count in masters.most_common():
         chains: dict[str, list[tuple[int, Member]]] = {start: []}
         queue = [start]
         for host in queue:
-            if masters[host] <= count - 2:
+            relieves_zone = in_zone[zones[host]] <= in_zone[zones[start]] - 2
+            if masters[host] <= count - (1 if relieves_zone else 2):
                 return chains[host]
             for number, shard in enumerate(shards):
                 for member in shard if chosen[number].address.host == host else ():

@@ -160,6 +160,15 @@ def create(nodes: tuple[Address, ...], replicas: int, **options: Any) -> None:
     help="Remove the members that are not listed, after moving their slots and roles away.",
 )
 @click.option(
+    "--sentinel",
+    "sentinels",
+    type=ADDRESS,
+    multiple=True,
+    metavar="HOST:PORT",
+    help="Make these the sentinels of a cluster with synchronous replication, in place of all "
+    "others. Repeat it for each. They must accept the nodes' login.",
+)
+@click.option(
     "--wait",
     type=click.FloatRange(min=0),
     default=0.0,
@@ -171,7 +180,12 @@ def create(nodes: tuple[Address, ...], replicas: int, **options: Any) -> None:
 @confirmation_options
 @common_options
 def form(
-    nodes: tuple[Address, ...], replicas: int, prune: bool, wait: float, **options: Any
+    nodes: tuple[Address, ...],
+    replicas: int,
+    prune: bool,
+    sentinels: tuple[Address, ...],
+    wait: float,
+    **options: Any,
 ) -> None:
     """Make one cluster of these nodes, whatever state they are in.
 
@@ -184,7 +198,8 @@ def form(
     runner = start_run(options, nodes[0])
     runner.entries.clear()  # the first node need not answer yet
     places = [runner.place(node) for node in nodes]
-    request = forming.FormRequest(places, replicas, journal.default_folder(), prune, wait)
+    voters = [runner.place(sentinel) for sentinel in sentinels]
+    request = forming.FormRequest(places, replicas, journal.default_folder(), prune, wait, voters)
     runner(lambda: forming.form(runner.pool, request, moves, runner.display))
 
 
@@ -531,7 +546,15 @@ def set_timeout(entry: Address | None, milliseconds: int, **options: Any) -> Non
 @click.option(
     "--balance",
     is_flag=True,
-    help="Promote as many replicas as it takes to spread the masters evenly over the hosts.",
+    help="Promote as many replicas as it takes to spread the masters evenly over the hosts and "
+    "zones.",
+)
+@click.option(
+    "--evacuate",
+    default="",
+    metavar="IP",
+    help="Hand over all masters of this host, so that it can be stopped. This is refused if a "
+    "shard or the sentinels' majority depends on the host.",
 )
 @click.option(
     "--wait",
@@ -549,6 +572,7 @@ def failover(
     force: bool,
     takeover: bool,
     balance: bool,
+    evacuate: str,
     wait: float,
     **options: Any,
 ) -> None:
@@ -558,16 +582,19 @@ def failover(
     """
     from sentrio.cluster.operator.tool import membership
 
-    if force + takeover + balance > 1:
-        raise click.UsageError("--force, --takeover and --balance cannot be combined.")
-    if balance and replica:
-        raise click.UsageError("--balance chooses the replicas itself. Leave out REPLICA.")
-    if entry is None and not replica and not balance:
+    if force + takeover + balance + bool(evacuate) > 1:
+        raise click.UsageError("--force, --takeover, --balance and --evacuate cannot be combined.")
+    if (balance or evacuate) and replica:
+        option = "--balance" if balance else "--evacuate"
+        raise click.UsageError(f"{option} chooses the replicas itself. Leave out REPLICA.")
+    if entry is None and not (replica or balance or evacuate):
         raise click.UsageError("Name the replica to promote, or use --balance.")
     how = "FORCE" if force else "TAKEOVER" if takeover else ""
     runner = start_run(options, entry)
     if balance:
         runner(lambda: membership.balance_masters(runner.pool, wait, runner.display))
+    elif evacuate:
+        runner(lambda: membership.evacuate_host(runner.pool, evacuate, wait, runner.display))
     else:
         name = replica or str(runner.pool.entry)
         runner(lambda: membership.fail_over(runner.pool, name, how, wait, runner.display))

@@ -4,11 +4,13 @@ Every step is derived from a new survey, so an interrupted run needs no cleanup,
 can run whenever a host starts. The steps, in order:
 
 1. Create the cluster if there is none. That needs all nodes, since any of them may know of one.
-2. Let the other nodes join, and forget the members that they replace.
-3. Move all slots away from the shards that are to go.
-4. Give each shard its replicas (:mod:`.placement`).
-5. Move slots to the new shards.
-6. Remove the members that are to go, after a failover if they are masters.
+2. Give the shards the listed sentinels as voters (:mod:`.quorum`).
+3. Let the other nodes join, and forget the members that they replace.
+4. Move all slots away from the shards that are to go.
+5. Give each shard its replicas (:mod:`.placement`).
+6. Move slots to the new shards.
+7. Remove the members that are to go, after a failover if they are masters.
+8. Make the listed sentinels forget all others.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.topology import Member, Topology
-from sentrio.cluster.operator.tool import membership
+from sentrio.cluster.operator.tool import membership, quorum
 from sentrio.cluster.operator.tool.journal import ReshardJournal
 from sentrio.cluster.operator.tool.move_options import MoveOptions
 from sentrio.cluster.operator.tool.names import resolve_host
@@ -57,6 +59,7 @@ class FormRequest:
 
     ``prune`` removes the members that are not in ``nodes``. ``wait`` is how many seconds to wait
     for nodes that do not answer. ``journal`` is the folder that records unfinished rebalancing.
+    ``sentinels`` replace those of an existing cluster, unless there are none.
     """
 
     nodes: Sequence[Address]
@@ -64,6 +67,7 @@ class FormRequest:
     journal: Path
     prune: bool = False
     wait: float = 0.0
+    sentinels: Sequence[Address] = ()
 
 
 async def form(
@@ -92,6 +96,8 @@ async def form(
             return {"state": "created", "changed": document["changed"], "missing": []}, True
         if request.prune:
             roll.require_all("No node can be removed")
+        if request.sentinels:
+            roll.require_all("The sentinels cannot be changed")
         pool.entry = roll.entry.address
         changed = await _Formation(pool, request, roll, options, display).run()
     for reason in roll.missing.values():
@@ -176,7 +182,8 @@ async def _await_nodes(pool: NodePool, request: FormRequest, display: Display) -
     reported: list[Address] = []
     while True:
         roll = await _call_roll(pool, request.nodes)
-        needed = [n for n in request.nodes if n in (roll.silent if request.prune else roll.missing)]
+        awaited = roll.silent if request.prune or request.sentinels else roll.missing
+        needed = [node for node in request.nodes if node in awaited]
         if not needed or trio.current_time() >= deadline:
             if not roll.answering:
                 roll.require_all("The cluster cannot be formed")
@@ -217,7 +224,7 @@ def _list_lock_holders(listing: str) -> list[int]:
 
 
 class _Formation:
-    """Steps 2 to 6, for a cluster that exists."""
+    """Steps 2 to 8, for a cluster that exists."""
 
     def __init__(
         self,
@@ -260,6 +267,11 @@ class _Formation:
             changes.append("An interrupted run will finish moving slots")
         if not changes and plan_attachments(nodes, masters, self._request.replicas):
             changes.append("Spare nodes will become replicas")
+        sentinels, outdated = self._request.sentinels, []
+        if sentinels:
+            outdated = await quorum.find_outdated_nodes(self._pool, topology, sentinels)
+            if outdated or await quorum.find_outdated_sentinels(self._pool, topology, sentinels):
+                changes.append(f"The sentinels will be {', '.join(map(str, sentinels))}")
         if not changes:
             self._display.good("These nodes already form a cluster. Nothing to do.")
             return False
@@ -271,7 +283,11 @@ class _Formation:
             await check_memory(self._pool, self._shards)
         self._display.confirm("Change the cluster?")
         self._display.yes = True
+        if sentinels:
+            await quorum.replace_voters(self._pool, outdated, sentinels, self._display)
         await self._change(joining, replaced)
+        if sentinels:
+            await quorum.dismiss_others(self._pool, sentinels, self._display)
         return True
 
     async def _change(self, joining: Sequence[Member], replaced: Sequence[str]) -> None:

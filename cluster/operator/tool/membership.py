@@ -8,7 +8,7 @@ from typing import Any, Final
 import trio
 
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.balance import plan_promotions
+from sentrio.cluster.operator.deployment.balance import plan_evacuation, plan_promotions
 from sentrio.cluster.operator.deployment.diagnosis import (
     DIVERGED,
     blocking,
@@ -37,6 +37,7 @@ from sentrio.cluster.operator.tool.move_options import MoveOptions
 from sentrio.cluster.operator.tool.mover import execute_moves
 from sentrio.cluster.operator.tool.names import find_master, find_member, find_node, resolve_host
 from sentrio.cluster.operator.tool.planning import Move, plan_drain
+from sentrio.cluster.operator.tool.quorum import check_majority_without
 from sentrio.cluster.operator.tool.reshaping import show_moves
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Word
@@ -636,20 +637,42 @@ async def fail_over(
 
 
 async def balance_masters(pool: NodePool, limit: float, display: Display) -> dict[str, Any]:
-    """Promote replicas until the masters are spread evenly over the hosts.
+    """Promote replicas until the masters are spread evenly over the hosts and zones.
 
     ``limit`` is the timeout of each failover in seconds. Raises as :func:`fail_over`.
     """
     topology = await survey_healthy(pool)
-    replicas = plan_promotions(topology)
+    replicas = plan_promotions(topology, await pool.fetch_zones(topology.members.values()))
+    if not replicas:
+        display.good("The masters are spread as evenly as their replicas allow. Nothing to do.")
+    return await _promote_all(pool, topology, replicas, limit, display)
+
+
+async def evacuate_host(
+    pool: NodePool, host: str, limit: float, display: Display
+) -> dict[str, Any]:
+    """Promote replicas on other hosts until this host can stop without an outage.
+
+    ``limit`` is the timeout of each failover in seconds. Raises as :func:`fail_over`.
+    """
+    host = await resolve_host(host)
+    topology = await survey_healthy(pool, limit)
+    await check_majority_without(pool, topology, host)
+    replicas = plan_evacuation(topology, host)
+    if not replicas:
+        display.good(f"The host {host} has no master. Nothing to do.")
+    return await _promote_all(pool, topology, replicas, limit, display)
+
+
+async def _promote_all(
+    pool: NodePool, topology: Topology, replicas: Sequence[Member], limit: float, display: Display
+) -> dict[str, Any]:
     for replica in replicas:
         display.say(f"{replica.name} will replace {topology.name(replica.me.master)}")
-    if replicas and not display.dry_run:
+    changed = bool(replicas) and not display.dry_run
+    if changed:
         display.confirm("Fail over?")
         display.yes = True
         for replica in replicas:
             await fail_over(pool, replica.id, "", limit, display)
-    elif not replicas:
-        display.good("The masters are spread as evenly as their replicas allow. Nothing to do.")
-    changed = bool(replicas) and not display.dry_run
     return {"promoted": [replica.id for replica in replicas], "changed": changed}

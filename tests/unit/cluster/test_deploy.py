@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import shlex
@@ -19,7 +20,8 @@ from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
 from sentrio.cluster.operator.deploy.command import deploy
-from sentrio.cluster.operator.deploy.plan import MIB, DeploymentPlan, Host, add_hosts, lay_out
+from sentrio.cluster.operator.deploy.folder import read_plan, write_folder
+from sentrio.cluster.operator.deploy.plan import MIB, DeploymentPlan, Host, add_hosts, lay_out, remove_host, replace_host
 from sentrio.cluster.operator.deploy.services import CONFIG_FOLDER, list_services
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.tool.layout import plan_layout
@@ -220,7 +222,7 @@ def test_the_installer_never_sets_a_limit_below_maxmemory(
 ) -> None:
     assert run(tmp_path / "out", *HOSTS, "--memory", "4gb").exit_code == 0
     script = (tmp_path / "out" / HOSTS[0] / "install").read_text()
-    check = script[script.index("for path in") : script.index("\ndone\n")] + "\ndone"
+    check = script[script.index("for path in") :].partition("\ndone\n")[0] + "\ndone"
     (tmp_path / "node-7001.conf").write_text(
         f"maxmemory-policy noeviction\nmaxmemory {installed}\n"
     )
@@ -276,3 +278,97 @@ def test_systemd_accepts_the_units(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stderr
     # The output may also contain messages about other units of the machine.
     assert "sentrio" not in done.stderr, done.stderr
+
+
+def make_plan(*domains: str, shards: int | None = None) -> DeploymentPlan:
+    hosts = [Host(f"h{n}", f"10.0.0.{n}", 64 << 30, zone) for n, zone in enumerate(domains, 1)]
+    return lay_out(DeploymentPlan(tuple(hosts), 1, "password", "secret"), shards)
+
+
+@settings(max_examples=200)
+@given(st.data(), st.integers(0, 5))
+def test_most_sentinels_stay_when_a_host_leaves(data: st.DataObject, zones: int) -> None:
+    plan = draw_plan(data, zones)
+    old = data.draw(st.sampled_from(plan.hosts))
+    replaced = replace_host(plan, old, Host("new", "10.0.1.1", old.memory))
+    assert (replaced.shards, len(replaced.sentinels)) == (plan.shards, len(plan.sentinels))
+    changed = [replaced]
+    with contextlib.suppress(Refused):
+        changed.append(remove_host(plan, old))
+    for each in changed:
+        assert each.retired == (old,)
+        assert old.ip not in {server.host for server in (*each.nodes, *each.sentinels)}
+        assert len(each.sentinels) == min(len(plan.sentinels), len(each.hosts))
+        assert 2 * len(set(each.sentinels) & set(plan.sentinels)) > len(plan.sentinels)
+
+
+def test_no_host_leaves_if_copies_would_share_a_zone() -> None:
+    plan = make_plan("a", "a", "a", "b", shards=2)
+    with pytest.raises(Refused, match="2 copies in different zones"):
+        remove_host(plan, plan.hosts[3])
+    with pytest.raises(Refused, match="2 copies in different zones"):
+        replace_host(plan, plan.hosts[3], Host("new", "10.0.1.1", 64 << 30, "a"))
+
+
+def test_a_retired_address_can_return() -> None:
+    plan = make_plan("", "", "", "")
+    old = plan.hosts[0]
+    assert add_hosts(remove_host(plan, old), [Host("h1", old.ip, old.memory)], None).retired == ()
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "text"),
+    [
+        ("--remove 10.0.0.1", 4, "Replace the host instead"),
+        ("--remove 10.0.0.9", 4, "has no host 10.0.0.9"),
+        ("--replace 10.0.0.1 10.0.0.4", 2, "needs --install"),
+        ("--replace 10.0.0.1 10.0.0.2 --install /etc/passwd", 4, "10.0.0.2 twice"),
+        ("--replace 10.0.0.1 10.0.0.1 --install /etc/passwd", 4, "leave out --replace"),
+        ("--replace 10.0.0.1 10.0.0.4 --install /etc/passwd --memory 2gb", 4, "too little"),
+        ("--overwrite --address 10.0.0.2", 4, "needs an unused address"),
+        ("--overwrite --address fd00::1", 4, "needs an unused address"),
+        ("--install / --yes", 4, "secrets must not be copied"),
+        ("--install /etc/passwd", 4, "not confirmed"),
+        ("--install /etc/passwd --dry-run", 0, "All hosts will run"),
+    ],
+)
+def test_changes_that_are_not_made_leave_the_folder_alone(
+    tmp_path: Path, words: str, code: int, text: str
+) -> None:
+    assert run(tmp_path, *HOSTS, "--tls").exit_code == 0
+    before = read_all(tmp_path)
+    done = run(tmp_path, *words.split())
+    assert (done.exit_code, text in done.output) == (code, True), done.output
+    assert read_all(tmp_path) == before
+
+
+@pytest.mark.parametrize("words", [(), ("--compose",)])
+def test_one_address_for_all_routers(tmp_path: Path, words: tuple[str, ...]) -> None:
+    assert "fails with its host" in run(tmp_path, *HOSTS, "--tls", *words).output
+    done = run(tmp_path, "--overwrite", "--address", "10.0.0.100")
+    assert ("@10.0.0.100:6379" in done.output, "fails with" in done.output) == (True, False)
+    assert run(tmp_path, "--add", "10.0.0.4").exit_code == 0
+    files = read_all(tmp_path / HOSTS[0])
+    assert b"\nbind 10.0.0.1 10.0.0.100\n" in files["router.conf"]
+    assert b"\nbind 10.0.0.1\n" in files["node-7000.conf"]
+    assert b"unicast_peer { 10.0.0.2 10.0.0.3 10.0.0.4 }" in b" ".join(
+        files["keepalived.conf"].split()
+    )
+    certificate = x509.load_pem_x509_certificate(files["tls/tls.crt"])
+    names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    assert [str(name.value) for name in names] == [HOSTS[0], "10.0.0.100"]
+    subprocess.run(["sh", "-n", tmp_path / HOSTS[0] / "install"], check=True)
+
+
+def test_an_archiver_that_moves_keeps_the_keys_of_its_store(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "key")
+    run(tmp_path, *HOSTS, "--archive", "s3://backups/shop")
+    monkeypatch.delenv("AWS_ACCESS_KEY_ID")
+    plan = read_plan(tmp_path)
+    assert plan is not None
+    plan = replace_host(plan, plan.hosts[0], Host("new", "10.0.0.4", plan.hosts[0].memory))
+    write_folder(tmp_path, plan, plan.hosts)
+    variables = (tmp_path / "new/archiver.env").read_text()
+    assert ("\nAWS_ACCESS_KEY_ID=key\n" in variables, HOSTS[0] in variables) == (True, False)

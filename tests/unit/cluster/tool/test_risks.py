@@ -10,7 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sentrio.cluster.operator.deployment.balance import plan_promotions
+from sentrio.cluster.operator.deployment.balance import plan_evacuation, plan_promotions
+from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.deployment.inventory import Inventory, ServerFacts
 from sentrio.cluster.operator.deployment.risks import RULES, diagnose_risks
 from sentrio.cluster.operator.deployment.topology import Topology
@@ -181,6 +182,20 @@ def test_promotions_give_each_host_of_a_ring_one_master(hosts: int, data: st.Dat
     promoted = {replica.me.master: replica for replica in plan_promotions(cluster)}
     masters = Counter(promoted.get(each.id, each).address.host for each in cluster.masters())
     assert set(masters.values()) == {1}
+
+
+def test_promotions_even_out_zones_whose_hosts_are_even() -> None:
+    cluster = draw(((1, 3), (2, 5), (4, 6)))
+    zones = {each.id: "aabbcc"[int(each.address.host[-1]) - 1] for each in cluster.members.values()}
+    assert plan_promotions(cluster) == []
+    assert [replica.address.host for replica in plan_promotions(cluster, zones)] == ["10.0.0.5"]
+
+
+def test_an_evacuation_prefers_hosts_without_masters_and_needs_a_copy_elsewhere() -> None:
+    promoted = plan_evacuation(draw(((1, 2, 3), (1, 3, 4), (2, 1))), "10.0.0.1")
+    assert [replica.address.host for replica in promoted] == ["10.0.0.3", "10.0.0.4"]
+    with pytest.raises(Refused, match="no replica on another host"):
+        plan_evacuation(draw(((1, 2), (1, 1))), "10.0.0.1")
 
 
 def test_a_replica_without_its_masters_data_is_not_promoted() -> None:

@@ -1,0 +1,100 @@
+"""The files with which keepalived moves the applications' address to a host with a live router.
+
+The hosts elect its holder by VRRP. They send to each other directly, since many networks drop
+multicast. A host that returns does not take the address back, which would disconnect all clients a
+second time.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from typing import Final
+
+from sentrio.cluster.operator.deploy.plan import DeploymentPlan, Host
+from sentrio.cluster.operator.deploy.services import CONFIG_FOLDER, ROUTER_METRICS_PORT
+from sentrio.cluster.operator.deploy.systemd import TARGET
+from sentrio.node.client.address import LOOPBACK
+
+ADDRESS_UNIT: Final = "sentrio-address.service"
+CONFIG_NAME: Final = "keepalived.conf"
+ADVERTISEMENT_SECONDS: Final = 0.5
+"""Another host takes over after less than four of these, about when the sentinels act."""
+VIRTUAL_ROUTER_IDS: Final = 255
+
+CONFIG: Final = """\
+# Moves {address} to a host whose router is ready. The install script replaces this file.
+global_defs {{
+    vrrp_version 3
+    enable_script_security
+    script_user nobody
+    # A client that misses the first announcement would keep sending to the former holder.
+    vrrp_garp_master_delay 1
+    vrrp_garp_master_refresh 10
+}}
+
+vrrp_script router {{
+    script "/usr/bin/curl --fail --silent --output /dev/null {probe}"
+    interval 1
+    timeout 2
+    fall 3
+    rise 1
+    init_fail
+}}
+
+vrrp_instance sentrio {{
+    interface INTERFACE
+    virtual_router_id {number}
+    state BACKUP
+    nopreempt
+    priority {priority}
+    advert_int {interval}
+    unicast_src_ip {ip}
+    check_unicast_src
+    unicast_peer {{
+{peers}
+    }}
+    virtual_ipaddress {{
+        {address}
+    }}
+    track_script {{
+        router
+    }}
+}}
+"""
+UNIT: Final = f"""\
+[Unit]
+Description=Sentrio's address for applications
+PartOf={TARGET}
+Wants=network-online.target
+# It stops before the router does, so that new clients go to another host.
+After=network-online.target sentrio-router.service
+StartLimitIntervalSec=0
+
+[Service]
+Type=notify
+RuntimeDirectory=sentrio-address
+ExecStart=/usr/sbin/keepalived --dont-fork --vrrp --use-file {CONFIG_FOLDER}/{CONFIG_NAME} \\
+    --pid /run/sentrio-address/main.pid --vrrp_pid /run/sentrio-address/vrrp.pid
+ExecReload=/bin/kill -HUP $MAINPID
+SyslogIdentifier=sentrio-address
+Restart=always
+RestartSec=1
+
+[Install]
+WantedBy=multi-user.target {TARGET}
+"""
+
+
+def list_address_files(plan: DeploymentPlan, host: Host) -> dict[str, str]:
+    """Return the texts by their names in the host's folder. The installer names the interface."""
+    config = CONFIG.format(
+        address=plan.address,
+        probe=f"http://{LOOPBACK}:{ROUTER_METRICS_PORT}/readyz",
+        number=int(ipaddress.ip_address(plan.address)) % VIRTUAL_ROUTER_IDS + 1,
+        # Different priorities make the hosts wait for different times, so only one takes over.
+        priority=max(1, 250 - 10 * plan.hosts.index(host)),
+        interval=ADVERTISEMENT_SECONDS,
+        ip=host.ip,
+        peers="\n".join(f"        {other.ip}" for other in plan.hosts if other != host),
+    )
+    return {CONFIG_NAME: config, f"systemd/{ADDRESS_UNIT}": UNIT}

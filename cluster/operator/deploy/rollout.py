@@ -1,0 +1,245 @@
+"""Brings the hosts and the cluster into line with the plan, with ssh and the cluster tool.
+
+Every step does nothing where nothing differs, so an interrupted run is simply repeated:
+
+1. Each host gets its folder and the program, and starts the servers that it lacks.
+2. `form` fits the nodes and sentinels into the cluster, and takes out those of retired hosts.
+3. The retired hosts stop.
+4. Each host in turn starts the rest of its services, and upgrades if its version differs.
+5. The masters are spread over the hosts.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import subprocess
+import tarfile
+import tempfile
+from collections.abc import Sequence
+from contextlib import closing
+from pathlib import Path
+from typing import IO, Final
+
+import trio
+
+from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.deploy.address import ADDRESS_UNIT
+from sentrio.cluster.operator.deploy.folder import AUTHORITY_NAMES, INSTALLER_NAME
+from sentrio.cluster.operator.deploy.plan import FIRST_NODE_PORT, ROUTER_PORT, DeploymentPlan, Host
+from sentrio.cluster.operator.deploy.systemd import TARGET
+from sentrio.cluster.operator.deployment.encryption import open_network
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.deployment.routers import find_entry
+from sentrio.cluster.operator.deployment.topology import Topology
+from sentrio.cluster.operator.tool import forming, journal, membership, quorum
+from sentrio.cluster.operator.tool.move_options import MoveOptions
+from sentrio.node.client.address import Address
+from sentrio.node.client.login import Credentials
+from sentrio.node.system.network import SystemNetwork
+
+REMOTE_FOLDER: Final = "sentrio-install"
+"""The copy of a host's folder, in the home directory of the user that ssh logs in as."""
+REPLY_TIMEOUT_SECONDS: Final = 5.0
+START_TIMEOUT_SECONDS: Final = 120.0
+
+
+class Rollout:
+    """One run. ``source`` is the program to install, if any. ``leaving`` are hosts to stop."""
+
+    def __init__(
+        self,
+        folder: Path,
+        plan: DeploymentPlan,
+        source: Path | None,
+        leaving: Sequence[Host],
+        display: Display,
+    ) -> None:
+        self._folder = folder
+        self._plan = plan
+        self._source = source.resolve() if source else None
+        self._leaving = leaving
+        self._display = display
+        self._running: list[Host] = []  # those of the leaving hosts that answer
+
+    async def check(self, new: Sequence[Host]) -> None:
+        """Say what will happen, without changing anything. ``new`` hosts need not run yet.
+
+        Raises Refused if the hosts cannot leave without a loss, and Unreachable.
+        """
+        source = self._source
+        if source and any(map(self._folder.resolve().is_relative_to, _list_source(source))):
+            raise Refused(
+                f"{source} contains {self._folder}, whose secrets must not be copied to the hosts. "
+                "Use a folder of wheels as SOURCE."
+            )
+        if self._leaving:
+            with closing(self._open_pool()) as pool:
+                await self._check_cluster(pool, new)
+                self._running = [host for host in self._leaving if await _is_running(pool, host)]
+        for host in self._leaving:
+            fate = "will be stopped" if host in self._running else "does not answer"
+            self._display.say(f"{host.name} will leave the cluster, and {fate}")
+        if self._leaving and self._plan.archive.startswith("/"):
+            self._display.warn(
+                f"The archiver will run on {self._plan.hosts[0].name}. If it has moved, its new "
+                f"host needs the contents of {self._plan.archive} for earlier times."
+            )
+        if source:
+            self._display.say(
+                f"All hosts will run {source}. Those with another version restart in turn."
+            )
+
+    async def _check_cluster(self, pool: NodePool, new: Sequence[Host]) -> None:
+        plan = self._plan
+        pool.entry = await find_entry(pool, plan.nodes)
+        topology = await membership.survey_healthy(pool, forming.FAILOVER_TIMEOUT_SECONDS)
+        for host in plan.hosts:
+            nodes = [node for node in plan.nodes if node.host == host.ip]
+            for node in () if host in new else nodes:
+                if not await quorum.is_listening(pool, node):
+                    raise Refused(
+                        f"{node} does not answer. Start it, or replace or remove {host.name} in "
+                        "the same command."
+                    )
+        self._has_retired_members(topology)
+        await quorum.find_outdated_nodes(pool, topology, plan.sentinels)
+        if plan.shards < sum(bool(line.slots) for line in topology.lines()):
+            await forming.check_memory(pool, plan.shards)
+
+    def _has_retired_members(self, topology: Topology) -> bool:
+        """Return whether `form` must prune. Raises Refused if it would remove other nodes too."""
+        retired = {host.ip for host in self._plan.retired}
+        lines = topology.lines()
+        if not any(line.host in retired for line in lines):
+            return False
+        for member in topology.members.values():
+            if member.address.host not in retired and member.address not in self._plan.nodes:
+                raise Refused(
+                    f"{member.name} is in the cluster, but not in the plan. Remove it first, with "
+                    "`sentrio cluster del-node`."
+                )
+        return True
+
+    async def run(self) -> None:
+        """Carry out all steps, with the hosts' folders as they are. Raises ToolError, Unreachable."""
+        plan, display = self._plan, self._display
+        source = [f"{REMOTE_FOLDER}/source/{self._source.name}"] if self._source else []
+        install = ["sudo", f"{REMOTE_FOLDER}/{INSTALLER_NAME}", *source]
+        for host in self._running if plan.address else ():
+            # It would claim the address as soon as the others no longer talk to it.
+            await self._run_on(host, f"sudo systemctl disable --quiet --now {ADDRESS_UNIT}")
+        for host in plan.hosts:
+            display.step(f"Preparing {host.name}")
+            await self._copy_to(host)
+            await self._run_on(host, shlex.join([*install, "--prepare"]))
+        with closing(self._open_pool()) as pool:
+            display.step("Forming the cluster")
+            await self._form(pool)
+            await self._stop_leaving(pool)
+            pool.close()  # an upgrade would leave the connections stale
+            for host in plan.hosts:
+                display.step(f"Installing on {host.name}")
+                await self._run_on(host, shlex.join(install))
+            display.step("Spreading the masters")
+            await pool.wait_for(
+                lambda now: all(m.is_master or now.is_caught_up(m.id) for m in now.members.values()),
+                "Not all replicas caught up with their masters",
+                forming.RESYNC_TIMEOUT_SECONDS,
+            )
+            await membership.balance_masters(pool, forming.FAILOVER_TIMEOUT_SECONDS, display)
+
+    async def _form(self, pool: NodePool) -> None:
+        plan, prune = self._plan, False
+        if plan.retired:
+            # A new node knows only itself, so it cannot be the entry.
+            for node in plan.nodes:
+                if len((await pool.inspect(node)).view.members()) > 1:
+                    pool.entry = node
+                    prune = self._has_retired_members(await pool.survey())
+                    break
+        request = forming.FormRequest(
+            plan.nodes,
+            plan.replicas,
+            journal.default_folder(),
+            prune,
+            START_TIMEOUT_SECONDS,
+            plan.sentinels if plan.retired else (),
+        )
+        _, is_complete = await forming.form(pool, request, MoveOptions(), self._display)
+        if not is_complete:
+            raise Failed(f"Not all nodes have joined. Check their ports. {self._advise()}")
+
+    async def _stop_leaving(self, pool: NodePool) -> None:
+        members = (await pool.survey()).members.values()
+        for host in self._leaving:
+            if host not in self._running:
+                self._display.warn(
+                    f"{host.name} could not be stopped. Erase it before it returns to the network."
+                )
+            elif self._plan.image:
+                await self._run_on(host, "sudo docker compose --project-name sentrio down")
+            else:
+                # Naming the services makes the command wait until they have ended.
+                stop = f"sudo systemctl stop {TARGET} 'sentrio-*.service'"
+                await self._run_on(host, f"sudo systemctl disable --quiet {TARGET} && {stop}")
+        for host in self._plan.retired:
+            router = str(Address(host.ip, ROUTER_PORT))
+            await pool.broadcast(members, [["CLUSTER", "ROUTERS", "FORGET", router]])
+
+    def _open_pool(self) -> NodePool:
+        plan = self._plan
+        authority = str(self._folder / AUTHORITY_NAMES[0])
+        network = open_network(cacert=authority) if plan.tls else SystemNetwork()
+        credentials = Credentials(password=plan.operator_password)
+        return NodePool(network, plan.nodes[0], credentials, REPLY_TIMEOUT_SECONDS)
+
+    async def _copy_to(self, host: Host) -> None:
+        with tempfile.TemporaryFile() as file:
+            with tarfile.open(fileobj=file, mode="w") as archive:
+                archive.add(self._folder / host.name, ".")
+                if source := self._source:
+                    for path in _list_source(source):
+                        archive.add(path, f"source/{path.relative_to(source.parent)}")
+            file.seek(0)
+            script = (
+                f"sudo rm -rf {REMOTE_FOLDER} && mkdir -m 700 {REMOTE_FOLDER} && "
+                f"tar -xo --no-overwrite-dir -C {REMOTE_FOLDER}"
+            )
+            await self._run_on(host, script, file)
+
+    async def _run_on(self, host: Host, script: str, given: IO[bytes] | None = None) -> None:
+        """Run a shell command on a host, whose output goes to the operator. Raises Failed."""
+        try:
+            done = await trio.run_process(
+                ["ssh", host.name, script], stdin=given or subprocess.DEVNULL, check=False
+            )
+        except OSError as error:
+            raise Failed(f"ssh cannot be started: {error.strerror}") from None
+        if done.returncode:
+            raise Failed(
+                f"On {host.name}, `{script}` has failed with the exit code {done.returncode}. "
+                f"{self._advise()}"
+            )
+
+    def _advise(self) -> str:
+        command = "the same command" if self._leaving else "`sentrio deploy --install SOURCE`"
+        return f"To continue, run {command}."
+
+
+async def _is_running(pool: NodePool, host: Host) -> bool:
+    router, node = Address(host.ip, ROUTER_PORT), Address(host.ip, FIRST_NODE_PORT)
+    return await quorum.is_listening(pool, router) or await quorum.is_listening(pool, node)
+
+
+def _list_source(source: Path) -> list[Path]:
+    """Return the paths to copy. Of a checkout, those are the tracked files and a release's wheels.
+
+    Its other files may include the deployment's folder, whose authority no host must get.
+    """
+    if not (source / ".git").exists():
+        return [source]
+    listing = subprocess.run(["git", "ls-files", "-z"], cwd=source, capture_output=True, check=True)
+    tracked = [source / os.fsdecode(name) for name in listing.stdout.split(b"\0") if name]
+    return [*filter(Path.exists, tracked), *source.glob("dist/*.whl")]

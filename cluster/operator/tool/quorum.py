@@ -1,0 +1,188 @@
+"""Changes which sentinels a cluster with synchronous replication has, as a step of `form`.
+
+Three places list the sentinels, and all must change. Each node has `sync-sentinels`. Each shard's
+record has the voters, which its master replaces once all configured sentinels have answered. Each
+sentinel remembers every other sentinel that it has ever met, and counts it in elections.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Sequence
+from typing import Final
+
+import trio
+
+from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.deployment.node_pool import NodePool, pause_polling
+from sentrio.cluster.operator.deployment.sentinels import ReportedCluster, fetch_sentinel_view
+from sentrio.cluster.operator.deployment.topology import Member, Topology
+from sentrio.node.client.address import Address, parse_address
+from sentrio.node.client.codec import parse_pairs
+from sentrio.node.client.errors import ErrorReply, Unreachable
+
+DIRECTIVE: Final = "sync-sentinels"
+TIMEOUT_SECONDS: Final = 120.0
+"""Seconds that masters may take to replace their voters, or a sentinel to find the others."""
+
+
+async def check_majority_without(pool: NodePool, topology: Topology, host: str) -> None:
+    """Raise Refused unless most sentinels of every shard run on other hosts than this one."""
+    silent: dict[Address, bool] = {}
+    for master in topology.masters():
+        if not (master.me.slots and master.sync.takes_part):
+            continue
+        sentinels = await _read_sentinels(pool, master)
+        others = {sentinel for sentinel in sentinels if sentinel.host != host}
+        for sentinel in others - silent.keys():
+            silent[sentinel] = not await is_listening(pool, sentinel)
+        if 2 * (running := sum(not silent[each] for each in others)) <= len(sentinels):
+            raise Refused(
+                f"Without {host}, {running} of the {len(sentinels)} sentinels of {master.name} "
+                "would be running, which is no majority. Start the others first."
+            )
+
+
+async def is_listening(pool: NodePool, server: Address) -> bool:
+    """Return whether a server answers, without showing it the password."""
+    with contextlib.closing(pool.open_anonymous(server, pool.timeout)) as connection:
+        try:
+            await connection.pipeline([["PING"]])
+        except Unreachable:
+            return False
+    return True
+
+
+async def _read_sentinels(pool: NodePool, member: Member) -> set[Address]:
+    reply = await pool.call(member.address, "CONFIG", "GET", DIRECTIVE)
+    return set(map(parse_address, parse_pairs(reply)[DIRECTIVE].split()))
+
+
+async def find_outdated_nodes(
+    pool: NodePool, topology: Topology, sentinels: Sequence[Address]
+) -> list[Member]:
+    """Return the nodes that are configured with other sentinels than these, replicas first.
+
+    Raises Refused if a shard could not make the change, and Unreachable.
+    """
+    outdated = []
+    for member in sorted(topology.members.values(), key=lambda member: member.is_master):
+        if not member.sync.takes_part:
+            raise Refused(f"{member.name} has no synchronous replication, so it has no sentinels.")
+        present = await _read_sentinels(pool, member)
+        if present == set(sentinels):
+            continue
+        # A majority of the present voters decides, and a node asks only those that it lists.
+        if 2 * len(kept := present.intersection(sentinels)) <= len(present):
+            raise Refused(
+                f"Only {len(kept)} of the {len(present)} sentinels of {member.name} would remain, "
+                "which is no majority. Replace fewer at a time."
+            )
+        if member.me.slots and not member.sync.has_majority:
+            raise Refused(
+                f"Only {member.sync.voters_ok} of the {member.sync.voters} sentinels of "
+                f"{member.name} answer it, which is no majority. Start the others first."
+            )
+        outdated.append(member)
+    return outdated
+
+
+async def replace_voters(
+    pool: NodePool, outdated: Sequence[Member], sentinels: Sequence[Address], display: Display
+) -> None:
+    """Configure the nodes, and wait until all of these sentinels vote for every shard.
+
+    Raises ErrorReply, Failed, Unreachable.
+    """
+    for sentinel in sentinels:
+        await pool.call(sentinel, "PING")
+    for member in outdated:
+        # One pipeline, so that an interrupted run does not leave the change unsaved.
+        requests = [
+            ["CONFIG", "SET", DIRECTIVE, " ".join(map(str, sentinels))],
+            ["CONFIG", "REWRITE"],
+        ]
+        changed, saved = await pool.send_repeatable(member.address, requests)
+        if isinstance(changed, ErrorReply):
+            raise Failed(f"{member.name}: CONFIG SET {DIRECTIVE}: {changed.text}")
+        if isinstance(saved, ErrorReply):
+            display.warn(f"Change {DIRECTIVE} of {member.name} before its restart: {saved.text}")
+    await pool.wait_for(
+        lambda now: all(
+            master.sync.voters == master.sync.voters_ok == len(sentinels)
+            for master in now.masters()
+            if master.me.slots
+        ),
+        "Not all masters got the votes of all sentinels",
+        TIMEOUT_SECONDS,
+    )
+
+
+async def find_outdated_sentinels(
+    pool: NodePool, topology: Topology, sentinels: Sequence[Address]
+) -> list[ReportedCluster]:
+    """Return the views of the sentinels that count others than these, or need no majority.
+
+    A sentinel that has not found the cluster yet is left out. Raises Unreachable.
+    """
+    outdated = []
+    for sentinel in sentinels:
+        with contextlib.suppress(Refused):
+            view = await fetch_sentinel_view(pool, sentinel, topology)
+            peers = await _list_peers(pool, view)
+            if view.quorum != len(sentinels) // 2 + 1 or not peers.issubset(sentinels):
+                outdated.append(view)
+    return outdated
+
+
+async def dismiss_others(pool: NodePool, sentinels: Sequence[Address], display: Display) -> None:
+    """Make these sentinels forget all others, and set their quorum to a majority.
+
+    One is reset at a time, so the rest can replace a master meanwhile. Raises ErrorReply, Failed,
+    Unreachable.
+    """
+    topology = await pool.survey()
+    for sentinel in sentinels:
+        await _await_peers(pool, sentinel, sentinels)
+    for view in await find_outdated_sentinels(pool, topology, sentinels):
+        await pool.call(
+            view.sentinel, "SENTINEL", "SET", view.name, "quorum", len(sentinels) // 2 + 1
+        )
+        others = await _list_peers(pool, view) - set(sentinels)
+        for other in others:
+            # A sentinel that still monitors the cluster would announce itself again.
+            with contextlib.suppress(ErrorReply, Unreachable):
+                await pool.call(other, "SENTINEL", "REMOVE", view.name)
+        if others:
+            display.say(f"The sentinel {view.sentinel} forgets {', '.join(map(str, others))}")
+            await pool.call(view.sentinel, "SENTINEL", "RESET", f"{view.name}/*")
+            await _await_peers(pool, view.sentinel, sentinels)
+
+
+async def _list_peers(pool: NodePool, view: ReportedCluster) -> set[Address]:
+    """Return the other sentinels that a sentinel knows for any shard."""
+    requests = [["SENTINEL", "SENTINELS", shard.name] for shard in view.shards]
+    replies = await pool.pipeline(view.sentinel, requests)
+    rows = [parse_pairs(row) for reply in replies if isinstance(reply, list) for row in reply]
+    return {Address(row["ip"], int(row["port"])) for row in rows}
+
+
+async def _await_peers(pool: NodePool, sentinel: Address, sentinels: Sequence[Address]) -> None:
+    """Wait until a sentinel knows the other sentinels and all replicas. Raises Failed."""
+    deadline = trio.current_time() + TIMEOUT_SECONDS
+    while (began := trio.current_time()) < deadline:
+        topology = await pool.survey()
+        with contextlib.suppress(Refused):
+            view = await fetch_sentinel_view(pool, sentinel, topology)
+            known = {node.id for shard in view.shards for node in (shard.master, *shard.replicas)}
+            masters = [master for master in topology.masters() if master.me.slots]
+            copies = {n.id for m in masters for n in (m, *topology.replicas_of(m.id))}
+            peers = await _list_peers(pool, view) | {sentinel}
+            if view.others + 1 >= len(peers) and peers.issuperset(sentinels) and known >= copies:
+                return
+        await pause_polling(began)
+    raise Failed(
+        f"The sentinel {sentinel} did not find all nodes and all other sentinels within "
+        f"{TIMEOUT_SECONDS:g} s. Check that it monitors this cluster, and can reach them."
+    )

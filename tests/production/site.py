@@ -1,0 +1,189 @@
+"""The hosts of the production guide, the operator's shell, and an application that keeps writing."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from itertools import count
+from pathlib import Path
+from typing import Any, Final
+
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+from sentrio.testing import scale_timeout, wait_until
+from tests.background import Background
+from tests.hosts import UNPLUG, Network
+from tests.pages import PRODUCTION_GUIDE, list_command_lines, write_program
+from tests.production.machines import Machine, write_script
+from tests.production.wheels import write_wheels
+
+ADDRESS: Final = "10.0.0.100"
+LIMIT_SECONDS: Final = 180.0
+WRITE_INTERVAL_SECONDS: Final = 0.02
+
+
+class Site:
+    """Five hosts by their IP addresses, and the operator's machine, where the commands run."""
+
+    def __init__(self, network: Network, folder: Path) -> None:
+        *hosts, self.laptop = network.hosts
+        self.network = network
+        self.machines = {host.ip: Machine(host, folder) for host in hosts}
+        self.checkout = folder / "checkout"
+        self.checkout.mkdir()
+        self.sections = list(
+            dict.fromkeys(each.heading for each in list_command_lines(PRODUCTION_GUIDE))
+        )
+        self._state = folder / "shell"
+        self._state.touch()
+        self._environment = {**os.environ, "PATH": write_program(folder), "HOME": str(folder)}
+        write_script(folder / "bin/ssh", Machine.format_ssh(folder))
+
+    def run(self, script: str, code: int = 0) -> str:
+        """Run commands in the operator's shell, which keeps its variables. Return their output."""
+        done = subprocess.run(
+            self.laptop.wrap(
+                ["bash", "-ec", f". {self._state}\n{script}\nexport -p >{self._state}"]
+            ),
+            cwd=self.checkout,
+            env=self._environment,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=scale_timeout(5 * LIMIT_SECONDS),
+        )
+        if done.returncode != code:
+            logs = [m.run("journalctl -n 40 -u 'sentrio-*'") for m in self.machines.values()]
+            raise AssertionError("\n".join([script, done.stdout, done.stderr, *logs]))
+        return done.stdout + (done.stderr if code else "")
+
+    def follow(self, heading: str) -> None:
+        """Run the commands of the guide's next section."""
+        assert self.sections.pop(0) == heading
+        lines = [line for line in list_command_lines(PRODUCTION_GUIDE) if line.heading == heading]
+        self.run("\n".join(line.text for line in lines))
+
+    def read_plan(self) -> Any:
+        """Return the deployment's plan."""
+        return json.loads((self.checkout / "sentrio-deployment/deployment.json").read_text())
+
+    def list_planned(self) -> list[Machine]:
+        """Return the hosts that the deployment has now."""
+        return [self.machines[host["ip"]] for host in self.read_plan()["hosts"]]
+
+    def find_holders(self) -> list[Machine]:
+        """Return the hosts that have the applications' address."""
+        return [m for m in self.machines.values() if f" {ADDRESS}/" in m.run("ip -o address")]
+
+    def lose(self, machine: Machine) -> None:
+        """Destroy a host. It is unplugged first, so the others hear nothing, as in a power cut."""
+        self.network.cut([machine.host], UNPLUG)
+        machine.destroy()
+
+    def connect(
+        self, ip: str = ADDRESS, port: int = 6379, *, retries: bool = False, **options: Any
+    ) -> redis.Redis:
+        """Return a client that verifies the certificate. ``retries`` are redis-py's default ones."""
+        return redis.Redis(
+            ip,
+            port,
+            password=self.read_plan()["password"],
+            ssl=True,
+            ssl_ca_certs=str(self.checkout / "sentrio-deployment/ca.crt"),
+            socket_timeout=scale_timeout(20.0),
+            **(options if retries else {"retry": Retry(NoBackoff(), 0), **options}),
+        )
+
+    def check(self, shards: int) -> None:
+        """Assert that the cluster has no warning, and each shard two copies on different hosts."""
+        document = json.loads(
+            self.run("sentrio status --wait 120 >&2; sentrio cluster check --strict --json")
+        )
+        copies = Counter(
+            (n["master"] or n["id"], n["address"].split(":")[0]) for n in document["nodes"]
+        )
+        assert (len(document["shards"]), len(copies)) == (shards, 2 * shards)
+        assert {ip for _, ip in copies} == {machine.host.ip for machine in self.list_planned()}
+        wait_until(lambda: len(self.find_holders()) == 1, "one holder", LIMIT_SECONDS)
+
+    def read_server_info(self, *sections: str) -> list[Any]:
+        """Return INFO of the first node, the router and the sentinel of each host."""
+        found = []
+        for machine in self.list_planned():
+            for port in (7000, 6379, 26379):
+                with closing(self.connect(machine.host.ip, port)) as client:
+                    found.append(client.info(*sections))
+        return found
+
+
+@contextmanager
+def open_site(folder: Path) -> Iterator[Site]:
+    """Boot the first three hosts, and let this thread connect from the operator's machine."""
+    with Network(6, subnet="10.0.0") as network, ExitStack() as stack:
+        site = Site(network, folder)
+        for machine in site.machines.values():
+            stack.callback(machine.destroy)
+        for machine in list(site.machines.values())[:3]:
+            machine.boot()
+        write_wheels(site.checkout / "wheels", 1)
+        with site.laptop.inside():
+            yield site
+
+
+class Writer(Background):
+    """Writes through the one address. Each write is a transaction that increments two new keys.
+
+    ``acknowledged`` and ``failed`` have the common prefix of each write's keys.
+    """
+
+    def __init__(self, site: Site, prefix: str, *, retries: bool = False) -> None:
+        super().__init__()
+        self.acknowledged: list[str] = []
+        self.failed: list[str] = []
+        self.errors: list[str] = []
+        self._site = site
+        self._prefix = prefix
+        self._retries = retries
+
+    def run(self) -> None:
+        client = self._site.connect(retries=self._retries)
+        with self._site.laptop.inside(), closing(client):
+            for number in count():
+                if self.stopping.wait(WRITE_INTERVAL_SECONDS):
+                    return
+                key = f"{self._prefix}:{number}"
+                try:
+                    transaction = client.pipeline()
+                    transaction.incr(f"{key}:a")
+                    transaction.incr(f"{key}:b")
+                    transaction.execute()
+                except redis.RedisError as error:
+                    self.errors.append(repr(error))
+                    self.failed.append(key)
+                else:
+                    self.acknowledged.append(key)
+
+    def await_writes(self) -> None:
+        """Wait until further writes have been acknowledged."""
+        wanted = len(self.acknowledged) + 20
+        wait_until(lambda: len(self.acknowledged) >= wanted, "more writes", LIMIT_SECONDS)
+
+    def verify(self) -> None:
+        """Assert that acknowledged writes were applied once, and failed ones once or not at all."""
+        assert set(read_writes(self._site, list(self.acknowledged))) == {(b"1", b"1")}
+        assert set(read_writes(self._site, list(self.failed))) <= {(b"1", b"1"), (None, None)}
+
+
+def read_writes(site: Site, writes: Sequence[str]) -> Iterator[tuple[Any, Any]]:
+    """Yield the values of the two keys of each write."""
+    with closing(site.connect()) as client:
+        for at in range(0, len(writes), 500):
+            values: Any = client.mget([f"{w}:{half}" for w in writes[at : at + 500] for half in "ab"])
+            yield from zip(values[::2], values[1::2], strict=True)
