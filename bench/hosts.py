@@ -52,7 +52,9 @@ def measure_loss(site: Site) -> Measurement:
             client.mset({f"probe:{number}": 1 for number in range(PROBED_KEYS)})
             break
     seconds, target = time.monotonic() - began, max_value(2.5 * DOWN_AFTER_MS / 1000)
-    return Measurement("the address's host dies: until a new connection writes", "s", seconds, target=target)
+    return Measurement(
+        "the address's host dies: until a new connection writes", "s", seconds, target=target
+    )
 
 
 @benchmark()

@@ -1,4 +1,4 @@
-"""The hosts of the production guide, the operator's shell, and an application that keeps writing."""
+"""The hosts of the production guide, the operator's shell, and a client that keeps writing."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ class Site:
     def connect(
         self, ip: str = ADDRESS, port: int = 6379, *, retries: bool = False, **options: Any
     ) -> redis.Redis:
-        """Return a client that verifies the certificate. ``retries`` are redis-py's default ones."""
+        """Return a client that verifies the certificate. ``retries`` are redis-py's defaults."""
         return redis.Redis(
             ip,
             port,
@@ -185,5 +185,7 @@ def read_writes(site: Site, writes: Sequence[str]) -> Iterator[tuple[Any, Any]]:
     """Yield the values of the two keys of each write."""
     with closing(site.connect()) as client:
         for at in range(0, len(writes), 500):
-            values: Any = client.mget([f"{w}:{half}" for w in writes[at : at + 500] for half in "ab"])
+            values: Any = client.mget(
+                [f"{w}:{half}" for w in writes[at : at + 500] for half in "ab"]
+            )
             yield from zip(values[::2], values[1::2], strict=True)

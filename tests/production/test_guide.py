@@ -97,7 +97,9 @@ def kill_a_master(site: Site, writer: Writer) -> None:
     """Assert that a master is replaced without an error, and that all writes so far are stored."""
 
     def list_masters() -> list[str]:
-        nodes = json.loads(site.run("sentrio cluster check --json --no-stray-keys || true"))["nodes"]
+        nodes = json.loads(site.run("sentrio cluster check --json --no-stray-keys || true"))[
+            "nodes"
+        ]
         return [node["address"] for node in nodes if node["slots_count"]]
 
     writer.await_writes()
@@ -118,7 +120,9 @@ def assert_forgotten(site: Site, ip: str) -> None:
     for machine in site.list_planned():
         assert machine.run(f"grep -rIwF {ip} {files}") == ""
         sentinel = machine.run("cat /var/lib/sentrio/sentinel/sentinel.conf")
-        assert [line for line in sentinel.splitlines() if "known-" in line and f" {ip} " in line] == []
+        assert [
+            line for line in sentinel.splitlines() if "known-" in line and f" {ip} " in line
+        ] == []
 
 
 def replace_a_lost_host(site: Site, writer: Writer) -> None:

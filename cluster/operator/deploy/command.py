@@ -17,8 +17,8 @@ import trio
 from click.core import ParameterSource
 
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.cli.run import run_command
 from sentrio.cluster.operator.cli.options import ParsedType
+from sentrio.cluster.operator.cli.run import run_command
 from sentrio.cluster.operator.deploy.folder import (
     ADMIN_NAME,
     INSTALLER_NAME,
@@ -405,8 +405,8 @@ def show_plan(request: DeployRequest, plan: DeploymentPlan, display: Display, ve
     folder = shlex.quote(str(request.folder))
     replicas = f"{plan.replicas} replica{'' if plan.replicas == 1 else 's'}"
     display.step(
-        f"{verb} {folder}: {plan.shards} shard{'' if plan.shards == 1 else 's'} with {replicas} and "
-        f"room for {human_size(plan.maxmemory)} of data each"
+        f"{verb} {folder}: {plan.shards} shard{'' if plan.shards == 1 else 's'} with {replicas} "
+        f"and room for {human_size(plan.maxmemory)} of data each"
     )
     rows = [
         [

@@ -123,7 +123,7 @@ class Rollout:
         return True
 
     async def run(self) -> None:
-        """Carry out all steps, with the hosts' folders as they are. Raises ToolError, Unreachable."""
+        """Carry out all steps, once the folders are written. Raises ToolError, Unreachable."""
         plan, display = self._plan, self._display
         source = [f"{REMOTE_FOLDER}/source/{self._source.name}"] if self._source else []
         install = ["sudo", f"{REMOTE_FOLDER}/{INSTALLER_NAME}", *source]
@@ -144,7 +144,9 @@ class Rollout:
                 await self._run_on(host, shlex.join(install))
             display.step("Spreading the masters")
             await pool.wait_for(
-                lambda now: all(m.is_master or now.is_caught_up(m.id) for m in now.members.values()),
+                lambda now: all(
+                    m.is_master or now.is_caught_up(m.id) for m in now.members.values()
+                ),
                 "Not all replicas caught up with their masters",
                 forming.RESYNC_TIMEOUT_SECONDS,
             )

@@ -21,7 +21,15 @@ from hypothesis import strategies as st
 
 from sentrio.cluster.operator.deploy.command import deploy
 from sentrio.cluster.operator.deploy.folder import read_plan, write_folder
-from sentrio.cluster.operator.deploy.plan import MIB, DeploymentPlan, Host, add_hosts, lay_out, remove_host, replace_host
+from sentrio.cluster.operator.deploy.plan import (
+    MIB,
+    DeploymentPlan,
+    Host,
+    add_hosts,
+    lay_out,
+    remove_host,
+    replace_host,
+)
 from sentrio.cluster.operator.deploy.services import CONFIG_FOLDER, list_services
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.tool.layout import plan_layout
