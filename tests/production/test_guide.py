@@ -166,8 +166,11 @@ def fail_to_upgrade(site: Site, _: Writer) -> None:
 def upgrade(site: Site, _: Writer) -> None:
     before = read_run_ids(site)
     write_wheels(site.checkout / "new-wheels", 2)
-    site.follow("Upgrade")
-    site.check(shards=3)
+    with Writer(site, "upgrade", retries=True) as default_client:
+        site.follow("Upgrade")
+        site.check(shards=3)
+    assert default_client.errors == []
+    default_client.verify()
     assert before.isdisjoint(read_run_ids(site))
     assert read_versions(site) == ["sentrio-2"] * 3
 

@@ -26,6 +26,8 @@ from sentrio.cluster.operator.deploy.services import (
 from sentrio.cluster.operator.deploy.systemd import RELEASES, TARGET, name_unit
 
 HEALTH_TIMEOUT_SECONDS: Final = 600
+ROUTER_TIMEOUT_SECONDS: Final = 60
+"""Longer than a router waits for its successor."""
 VISIBLE_MEMORY: Final = 0.9
 """MemTotal shows at least this fraction of the memory. The kernel reserves the rest."""
 
@@ -144,20 +146,20 @@ start() {
     fi
 }
 
-# The router hands its sockets to a successor, so it refuses no connection.
 restart() {
-    timeout "$wait" systemctl restart @restarted_units || return
+    timeout "$wait" systemctl restart @restarted_units && restart_router
+}
+
+# The router hands its sockets to a successor, so it refuses no connection. If the successor fails,
+# the main process stays the same.
+restart_router() {
     old=$(systemctl show --value --property MainPID sentrio-router)
     systemctl reload-or-restart sentrio-router || return
-    for _ in $(seq "$wait"); do
+    for _ in $(seq @router_wait); do
         [ "$(systemctl show --value --property MainPID sentrio-router)" = "$old" ] || return 0
         sleep 1
     done
     return 1
-}
-
-restart_router() {
-    systemctl try-restart sentrio-router
 }
 
 logs="journalctl -u 'sentrio-*'"
@@ -351,6 +353,7 @@ def format_installer(plan: DeploymentPlan, host: Host, services: Sequence[Servic
         maxmemory=f"{plan.maxmemory // MIB}mb",
         sources="a checkout" if plan.image else "a folder of wheels, a wheel or a checkout",
         wait=HEALTH_TIMEOUT_SECONDS,
+        router_wait=ROUTER_TIMEOUT_SECONDS,
         releases=RELEASES,
         image=shlex.quote(plan.image),
         owner=OWNER,
