@@ -47,6 +47,7 @@ def is_monitored() -> bool:
     except RedisError:
         return False
     masters = list(reply.values()) if isinstance(reply, dict) else reply
+    masters = [master for master in masters if "router" not in master["flags"]]
     return len(masters) == 3 and all(m["num-other-sentinels"] == 2 for m in masters)
 
 

@@ -22,7 +22,7 @@ from sentrio.node.engine.session import Session
 from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.resp import NO_REPLY, NULL_ARRAY, OK, Error, Reply, ReplyError, Status
 from sentrio.sentinel.config_file import BAD_PORT
-from sentrio.sentinel.instance_fields import describe
+from sentrio.sentinel.instance_fields import describe, describe_router
 from sentrio.sentinel.machine.links import HELLO_CHANNEL
 from sentrio.sentinel.machine.machine import CommandRefused, is_ip
 from sentrio.sentinel.machine.state import (
@@ -66,8 +66,9 @@ HELP: Final = (
     "    Begin a failover without the agreement of other sentinels.",
     "FLUSHCONFIG",
     "    Rewrite the config file with the current state.",
-    "GET-MASTER-ADDR-BY-NAME <master-name>",
-    "    Return the IP and port of a master. In all subcommands, PRIMARY may stand for MASTER.",
+    "GET-MASTER-ADDR-BY-NAME <master-name|cluster-name>",
+    "    Return the IP and port of a master, or of a cluster's router. In all subcommands, PRIMARY",
+    "    may stand for MASTER.",
     "INFO-CACHE <master-name> [<master-name> ...]",
     "    Return the last INFO of masters and their replicas.",
     "IS-MASTER-DOWN-BY-ADDR <ip> <port> <current-epoch> <runid>",
@@ -161,6 +162,11 @@ class SentinelCommands(Component):
     def _find(self, name: bytes) -> Master:
         return find_master(self._state, name)
 
+    def _find_router(self, name: bytes) -> InstanceAddress | None:
+        """Return the router of the cluster of that name, or None."""
+        cluster = self._state.clusters.get(decode(name))
+        return None if cluster is None else cluster.router
+
     def _find_all(self, name: bytes) -> list[Master]:
         """Return the master of that name, or all masters of the cluster of that name.
 
@@ -251,8 +257,13 @@ class SentinelCommands(Component):
         summary="Returns the state of all monitored masters.",
     )
     def masters(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return a map of fields for each master."""
-        return self._describe_all(ctx, self._state.masters.values())
+        """Return a map of fields for each master, and then for a router of each cluster."""
+        state = self._state
+        return self._describe_all(ctx, state.masters.values()) + [
+            describe_router(state, cluster, cluster.router, ctx.socket.address)
+            for cluster in state.clusters.values()
+            if cluster.router is not None
+        ]
 
     @GROUP.command(
         "sentinel|master",
@@ -264,7 +275,10 @@ class SentinelCommands(Component):
         syntax="master-name",
     )
     def master(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return the master's map of fields."""
+        """Return the map of fields of a master, or of a cluster's router."""
+        cluster = self._state.clusters.get(decode(argv[2]))
+        if cluster is not None and cluster.router is not None:
+            return describe_router(self._state, cluster, cluster.router, ctx.socket.address)
         return describe(self._state, self._find(argv[2]), self._now, ctx.socket.address)
 
     @GROUP.command(
@@ -278,6 +292,8 @@ class SentinelCommands(Component):
     )
     def replicas(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return a map of fields for each replica, except those with ``replica-announced no``."""
+        if self._find_router(argv[2]) is not None:
+            return []
         replicas = self._find(argv[2]).replicas.values()
         return self._describe_all(ctx, [replica for replica in replicas if replica.announced])
 
@@ -308,7 +324,9 @@ class SentinelCommands(Component):
     )
     def sentinels(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return a map of fields for each of the master's other sentinels."""
-        return self._describe_all(ctx, self._find(argv[2]).peers.values())
+        has_router = self._find_router(argv[2]) is not None
+        master = self._find_all(argv[2])[0] if has_router else self._find(argv[2])
+        return self._describe_all(ctx, master.peers.values())
 
     def _describe_all(self, ctx: Session, instances: Iterable[Instance]) -> list[Reply]:
         now = self._now
@@ -336,11 +354,12 @@ class SentinelCommands(Component):
         syntax="master-name",
     )
     def get_master_address(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return the host and port of the current master, or a null array for an unknown name."""
+        """Return the host and port of a master or a cluster's router, or else a null array."""
         master = self._state.masters.get(decode(argv[2]))
-        if master is None:
+        address = self._find_router(argv[2]) if master is None else master.current_address
+        if address is None:
             return NULL_ARRAY
-        host, port = self._state.announced_address_for(ctx.socket.address, master.current_address)
+        host, port = self._state.announced_address_for(ctx.socket.address, address)
         return [encode(host), b"%d" % port]
 
     @GROUP.command(

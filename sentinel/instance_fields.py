@@ -24,7 +24,9 @@ from sentrio.sentinel.machine.state import (
     S_DOWN,
     SCRIPT_KILL_SENT,
     Instance,
+    InstanceAddress,
     Master,
+    MonitoredCluster,
     Peer,
     ReplicaInstance,
     SentinelState,
@@ -93,6 +95,24 @@ def describe(state: SentinelState, instance: Instance, now: int, client: bytes) 
             ("voted-leader", instance.leader or "?"),
             ("voted-leader-epoch", instance.leader_epoch),
         ]
+    return Map([encode(str(part)) for field in fields for part in field])
+
+
+def describe_router(
+    state: SentinelState, cluster: MonitoredCluster, router: InstanceAddress, client: bytes
+) -> Reply:
+    """Return a router as a master with its cluster's name, in the fields that clients read."""
+    host, port = state.announced_address_for(client, router)
+    fields: list[tuple[str, object]] = [
+        ("name", cluster.name),
+        ("ip", host),
+        ("port", port),
+        ("runid", ""),
+        ("flags", "master,router"),
+        ("num-slaves", 0),
+        ("num-other-sentinels", max((len(m.peers) for m in cluster.masters(state)), default=0)),
+        ("quorum", cluster.options.quorum),
+    ]
     return Map([encode(str(part)) for field in fields for part in field])
 
 

@@ -8,8 +8,10 @@ from __future__ import annotations
 import gc
 import os
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -45,6 +47,9 @@ from sentrio.node.system.usage import (
     keep_free_memory,
 )
 from sentrio.node.system.version import REDIS_VERSION, SENTRIO_VERSION
+
+if TYPE_CHECKING:
+    from sentrio.node.server.succession import Succession
 
 # Process titles of forked children, as `ps` shows them.
 _CHILD_TITLES = {
@@ -133,7 +138,9 @@ def describe_sentinel() -> Program:
 
 def run_router(arguments: Sequence[str]) -> int:
     """Run `sentrio router` and return its exit code."""
-    from sentrio.cluster.router import composition  # imported late, to save memory in nodes
+    # These are imported late, to save memory in nodes.
+    from sentrio.cluster.router import composition
+    from sentrio.node.server.succession import Succession
 
     program = Program(
         "router",
@@ -144,11 +151,16 @@ def run_router(arguments: Sequence[str]) -> int:
         composition.compose,
         lambda config: "router",
     )
-    return run_program(program, arguments)
+    return run_program(program, arguments, Succession(arguments, composition.await_cluster))
 
 
-def run_program(program: Program, arguments: Sequence[str]) -> int:
-    """Run a server with its arguments and return its exit code."""
+def run_program(
+    program: Program, arguments: Sequence[str], succession: Succession | None = None
+) -> int:
+    """Run a server with its arguments and return its exit code.
+
+    With ``succession``, it restarts on SIGUSR2.
+    """
     first = arguments[0] if arguments else ""
     if first in ("-v", "--version"):
         print(
@@ -188,7 +200,8 @@ def run_program(program: Program, arguments: Sequence[str]) -> int:
     background = config.boolean("daemonize") and not supervisor.kind
     started: Callable[[], None] | None = None
     if background:
-        started = process.detach()
+        if succession is None or not succession.is_successor:  # a successor is detached already
+            started = process.detach()
         if not config.text("pidfile"):
             config.adopt("pidfile", process.DEFAULT_PID_FILE)
     crashes.enable(config.boolean("crash-log-enabled"))
@@ -198,9 +211,8 @@ def run_program(program: Program, arguments: Sequence[str]) -> int:
     process.log_startup(log, bool(arguments), f"sentrio {program.name}")
     for name in config.ignored_directives():
         log.warning(f"The directive '{name}' is accepted, but has no effect in Sentrio.")
-    pid_file = process.PidFile(config.text("pidfile"), log)
     try:
-        return serve(program, config, log, clock, supervisor, pid_file, restarts, started)
+        return serve(program, config, log, clock, supervisor, succession, restarts, started)
     except process.CannotStart as error:
         log.warning(str(error))
     except ConfigFileError as error:
@@ -274,7 +286,7 @@ def serve(
     log: Log,
     clock: Clock,
     supervisor: process.ServiceManager,
-    pid_file: process.PidFile,
+    succession: Succession | None,
     restarts: process.Restarter,
     started: Callable[[], None] | None,
 ) -> int:
@@ -286,7 +298,13 @@ def serve(
     log.role = program.role
     log.notice("monotonic clock: POSIX clock_gettime")
     config.adopt("maxclients", process.adjust_open_files_limit(config.integer("maxclients"), log))
-    server = program.compose(config, log, clock, SystemNetwork(), choose_files(os.environ))
+    network = SystemNetwork() if succession is None else succession.network
+    server = program.compose(config, log, clock, network, choose_files(os.environ))
+    pid_file = process.PidFile(config.text("pidfile"), log)
+    tasks: list[Callable[[], Awaitable[None]]] = [collect_garbage]
+    if succession is not None:
+        succession.prepare(server)
+        tasks.append(partial(succession.run, server, supervisor))
     server.on_crash_request.append(restarts.replace)
     if started is not None:
         started()
@@ -304,10 +322,14 @@ def serve(
         process.warn_about_memory(log, config.integer("maxmemory"), find_memory_limit())
 
     def initialized() -> None:
-        pid_file.write()
+        if succession is None or succession.is_in_charge:
+            pid_file.write()
         log.notice("Server initialized")
 
     def ready() -> None:
+        if succession is not None and succession.is_successor:
+            pid_file.write()
+            succession.take_over(server)
         if server.ports:
             log.notice("Ready to accept connections tcp")
         if server.tls_ports:
@@ -320,11 +342,12 @@ def serve(
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     os.environ.setdefault("VECLIB_MAXIMUM_THREADS", "1")  # On macOS, numpy uses Accelerate.
     tune_collector()
-    code = trio.run(run_server, server, initialized, ready)
+    code = trio.run(run_server, server, initialized, ready, tasks)
     if code == 0:
-        supervisor.stopping()
-        pid_file.remove()
-        process.remove_socket(config.text("unixsocket"), log)
+        if succession is None or succession.is_in_charge:
+            supervisor.stopping()
+            pid_file.remove()
+            process.remove_socket(config.text("unixsocket"), log)
         if server.restart_delay is not None:
             restarts.replace(server.restart_delay)
         log.warning("Sentrio is now ready to exit, bye bye...")
@@ -347,9 +370,12 @@ def maintain_process_attributes(server: Server, mode: str) -> None:
 
 
 async def run_server(
-    server: Server, initialized: Callable[[], None], ready: Callable[[], None]
+    server: Server,
+    initialized: Callable[[], None],
+    ready: Callable[[], None],
+    tasks: Sequence[Callable[[], Awaitable[None]]],
 ) -> int:
-    """Serve until SHUTDOWN or a signal, and return the exit code."""
+    """Serve until SHUTDOWN or a signal, with ``tasks`` beside it, and return the exit code."""
     code = 0
     keep_free_memory()
     if any(isinstance(each, PageRelease) for each in server.engine.components):
@@ -357,7 +383,8 @@ async def run_server(
     take_short_slices()
     async with trio.open_nursery() as nursery:
         await nursery.start(watch_signals, server)
-        nursery.start_soon(collect_garbage)
+        for task in tasks:
+            nursery.start_soon(task)
         try:
             await server.run(initialized=initialized, ready=ready)
         except (CannotListen, LoadFailed):

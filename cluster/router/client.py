@@ -64,6 +64,7 @@ class Client(Sender):
     - ``user``, ``password``: its credentials; empty if it has not authenticated.
     - ``is_admitted``: a node has accepted it, with or without a password.
     - ``blocking_pool``: connections borrowed for blocking commands, or None.
+    - ``withdraw``: tries to end its blocking command without an effect; None if it has none.
     - ``pop_depth``: the place of the key that served its last pop on several shards, from 1.
     - ``skipped_attempts``: how many of its next blocking commands are expected to find nothing.
     - ``home_slot``: the slot whose owner executes its keyless requests.
@@ -90,6 +91,7 @@ class Client(Sender):
         "user",
         "password",
         "blocking_pool",
+        "withdraw",
         "pop_depth",
         "skipped_attempts",
         "is_admitted",
@@ -120,6 +122,7 @@ class Client(Sender):
         self.user = b""
         self.password = b""
         self.blocking_pool: Pool | None = None
+        self.withdraw: Callable[[], None] | None = None
         self.pop_depth = 1
         self.skipped_attempts = 0
         self.is_admitted = False
@@ -278,11 +281,13 @@ class Client(Sender):
 
     def wait_for_replies(self, call: Call) -> Reply:
         """Route a request again once all earlier ones are answered. Return NO_REPLY."""
+        call.is_pipelined = True
         self.on_all_fulfilled = self.postpone(call).resume
         return NO_REPLY
 
     def wait_for_window(self, call: Call) -> Reply:
         """Like :meth:`wait_for_replies`, and resize the window to those replies."""
+        call.is_pipelined = True
         count, received = self.count, self.received
         postponed = self.postpone(call)
 

@@ -10,7 +10,7 @@ from sentrio.cluster.router.directives import read_seeds, refuse_ignored
 from sentrio.cluster.router.router import Router
 from sentrio.cluster.router.sessions.unsupported import CLUSTER_GROUP
 from sentrio.node.composition import BUNDLED_MODULES, DATA_GROUPS
-from sentrio.node.engine.component import Component
+from sentrio.node.engine.component import Component, find_component
 from sentrio.node.engine.guards import STAGE_ROUTE, STAGE_ROUTER_PAUSE
 from sentrio.node.migration import migration
 from sentrio.node.module_api.component import Modules
@@ -105,3 +105,8 @@ def compose(
         return [*components, router]
 
     return Server(config, log, clock, network, build, files, seed)
+
+
+async def await_cluster(server: Server) -> None:
+    """Wait until a router has found its cluster, which also shows that it can log in there."""
+    await find_component(server.engine.components, Router).discovery.known.wait()

@@ -8,6 +8,7 @@ import trio
 
 from sentrio.cluster.router.administration.clients import ClusterClients
 from sentrio.cluster.router.administration.colocation import Colocation
+from sentrio.cluster.router.administration.drain import Drain
 from sentrio.cluster.router.administration.info import ROUTER_SECTION
 from sentrio.cluster.router.administration.monitoring import Monitoring
 from sentrio.cluster.router.administration.peers import Peers
@@ -113,6 +114,7 @@ class Router(Component):
         self._monitoring = Monitoring(handlers, dispatcher, self._peers, scripts, self._start)
         affinity = self.coordination.affinity
         self._colocation = Colocation(dispatcher, self.discovery, affinity, self._start)
+        self._drain = Drain(server, self._peers, self.coordination)
         config.on_change(("router-order", "router-timeout"), self._configure)
         config.on_change(
             ("masteruser", "masterauth", "requirepass", *CONTROL_DIRECTIVES), self._log_in
@@ -256,6 +258,7 @@ class Router(Component):
             self._nursery.start_soon(self.discovery.successors.run)
             self._start(self._peers.run)
             self._nursery.start_soon(self._identify_masters)
+            self._nursery.start_soon(self._drain.run)
             try:
                 await self._keep_retrying()
             finally:

@@ -6,6 +6,8 @@ from sentrio.node.config.checks import check_nodes
 from sentrio.node.config.directive import Bool, Directive, Enum, Integer, Text
 from sentrio.node.config.syntax import INT64_MAX
 
+DRAIN_TIMEOUT_MS: Final = 15_000
+
 ROUTER: Final[list[Directive]] = [
     Text(
         "cluster",
@@ -29,6 +31,14 @@ ROUTER: Final[list[Directive]] = [
         INT64_MAX,
         "How many requests per second must use the same slots of several shards before these are "
         "moved together.",
+    ),
+    Integer(
+        "router-drain-timeout",
+        DRAIN_TIMEOUT_MS,
+        0,
+        INT64_MAX,
+        "How many milliseconds a stopping router may take to answer its clients and close their "
+        "connections. After a restart, the old process first serves them for as long again.",
     ),
     Enum(
         "router-order",

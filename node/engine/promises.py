@@ -139,6 +139,15 @@ class Promises:
         batch.size = size
         return batch
 
+    def fail(self, wire: bytes) -> None:
+        """Put an error in place of all missing replies. The client must then be disconnected."""
+        batches = list(self.batches)
+        if self._current is not None:
+            batches.append(self._current)
+        for batch in batches:
+            batch.replies[:] = [reply or wire for reply in batch.replies]
+            batch.missing = 0
+
     def abandon(self) -> None:
         """Forget all replies, because the client has disconnected."""
         self.batches.clear()

@@ -131,6 +131,10 @@ CONNECTION_LOST: Final = (
     b"UNCONFIRMED Connection to the node was lost before its reply. The command may have been "
     b"executed, so it was not sent again. Read the data before you repeat it."
 )
+ROUTER_STOPPED: Final = (
+    b"UNCONFIRMED The router has stopped, and no reply came within router-drain-timeout. The "
+    b"command may have been executed. Read the data before you repeat it."
+)
 WAIT_LOST_MASTER: Final = (
     b"UNCONFIRMED The connection to a master was lost, or the master was replaced, after it had "
     b"acknowledged writes of this client. Whether replicas have them is unknown."

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import socket
 from collections import deque
 from collections.abc import Callable
@@ -35,6 +36,7 @@ class Connection:
         "is_runnable",
         "is_throttled",
         "unparsed",
+        "ignores_input",
         "input_ended",
         "input_ended_ms",
         "output_lost",
@@ -59,13 +61,14 @@ class Connection:
         self.backlog: deque[list[bytes]] = deque()
         self.backlog_size = 0  # bytes
         # Replies that the socket has not accepted yet. While there are any, `watched` includes
-        # WRITABLE.
+        # WRITABLE, unless the first is the empty one of `Hub.hold_output`.
         self.unsent: deque[bytes | memoryview] = deque()
         self.is_pending = False  # the connection is in `Hub.pending`
         self.is_runnable = False  # the connection is in `Hub.runnable`
         self.is_throttled = False  # nothing is read from it, see `Hub._is_saturated`
         # Data received after a login that another server is still checking.
         self.unparsed = b""
+        self.ignores_input = False  # further requests are read, but not executed
         self.input_ended = False  # the client has closed its side, or the connection is broken
         self.input_ended_ms = 0  # when that was noticed, by the wall clock
         self.output_lost = False  # the connection is broken: discard all replies
@@ -85,6 +88,21 @@ class Connection:
             return True
         delay_ms = self.input_ended_ms - self.session.last_read_ms
         return self.input_ended and (self.session.is_proxy or delay_ms > MAX_HALF_CLOSE_DELAY_MS)
+
+    @property
+    def has_held_output(self) -> bool:
+        """True if replies wait for `Hub.release_output`."""
+        return len(self.unsent) > 1 and len(self.unsent[0]) == 0
+
+    def end_output(self) -> None:
+        """Send the end of the stream, but keep the socket open. ``unsent`` must be empty."""
+        self.output_lost = True
+        if self.shutdown_tls is not None:
+            self.shutdown_tls()
+            self.shutdown_tls = None
+            self.wire = SocketWire(self.sock)  # what still arrives is discarded, so not decrypted
+        with contextlib.suppress(OSError):
+            self.sock.shutdown(socket.SHUT_WR)
 
     def wake(self) -> None:
         """Schedule the connection in the hub, after a message was queued or a wait has ended."""

@@ -125,6 +125,7 @@ class Hub:
         # hub sends what the check has appended to ``session.out``, and closes the connection.
         self.accept_checks: list[Callable[[Connection], bool]] = []
         self._listeners: dict[int, socket.socket] = {}  # by descriptor
+        self.is_accepting = True  # if not, listeners are not polled until :meth:`start_accepting`
         # For each listener, the function that takes accepted sockets: `adopt`, or a TLS handshake.
         self._accept_handlers: dict[int, Callable[[socket.socket, object], object]] = {}
         # Other sockets, by descriptor: functions to call with the events that are reported.
@@ -179,7 +180,14 @@ class Hub:
         """
         self._listeners[listener.fileno()] = listener
         self._accept_handlers[listener.fileno()] = receive or self.adopt
-        self.poller.register(listener.fileno(), READABLE)
+        if self.is_accepting:
+            self.poller.register(listener.fileno(), READABLE)
+
+    def start_accepting(self) -> None:
+        """Poll the listeners, all of which were added while ``is_accepting`` was False."""
+        self.is_accepting = True
+        for fd in self._listeners:
+            self.poller.register(fd, READABLE)
 
     def take_tcp_listeners(self) -> list[socket.socket]:
         """Remove and return the TCP listeners, which the caller then owns."""
@@ -192,7 +200,8 @@ class Hub:
     def remove_listeners(self) -> None:
         """Close all listening sockets. Connected clients are not affected."""
         for fd, listener in self._listeners.items():
-            self.poller.unregister(fd)
+            if self.is_accepting:
+                self.poller.unregister(fd)
             listener.close()
         self._listeners.clear()
 
@@ -508,7 +517,7 @@ class Hub:
         if not size:
             self._end_input(connection)
             return
-        if session.closing or parser.error is not None:
+        if session.closing or connection.ignores_input or parser.error is not None:
             return  # the client will be disconnected once the replies are sent
         statistics = self.statistics
         statistics.input += size
@@ -930,7 +939,7 @@ class Hub:
         while unsent and budget > 0:
             data = unsent[0]
             try:
-                sent = connection.wire.send(data)
+                sent = connection.wire.send(data) if len(data) else 0
             except (BlockingIOError, InterruptedError):
                 return
             except OSError:
@@ -953,6 +962,20 @@ class Hub:
                 self.drop(connection)
             elif session.on_drained is not None and not session.out:
                 session.on_drained()
+
+    def hold_output(self, connection: Connection) -> None:
+        """Keep further replies in ``unsent`` until :meth:`release_output`, or until a large one.
+
+        Has no effect while the socket is full.
+        """
+        if not connection.unsent and connection.watched == READABLE and not connection.output_lost:
+            connection.unsent.append(b"")  # replies queue behind it, and no event sends it
+
+    def release_output(self, connection: Connection) -> None:
+        """Send the replies that :meth:`hold_output` has kept back."""
+        if connection.unsent and not connection.watched & WRITABLE:
+            self._watch(connection, connection.watched | WRITABLE)
+            self._send_unsent(connection)
 
     def check_output_limit(self, connection: Connection) -> None:
         """Disconnect a client that does not read its replies (client-output-buffer-limit)."""
@@ -984,6 +1007,15 @@ class Hub:
         connection.unsent.clear()
         self.engine.close_session(connection.session)
 
+    def send_rest_and_drop(self, connection: Connection) -> None:
+        """Close the connection after one attempt to send the remaining replies."""
+        self._withhold(connection.session)
+        rest = b"".join([*connection.unsent, *connection.session.out])
+        if rest:
+            with contextlib.suppress(OSError):
+                connection.wire.send(rest)
+        self.drop(connection)
+
     def abandon(self) -> None:
         """Close all sockets in a forked child. They stay open in the parent.
 
@@ -1001,12 +1033,7 @@ class Hub:
         self._wake_sent = True  # prevents writes to the closed pair of sockets
         self.remove_listeners()
         for connection in list(self.connections.values()):
-            self._withhold(connection.session)
-            rest = b"".join([*connection.unsent, *connection.session.out])
-            if rest:
-                with contextlib.suppress(OSError):
-                    connection.wire.send(rest)
-            self.drop(connection)
+            self.send_rest_and_drop(connection)
         self.poller.close()
         self._wake_receiver.close()
         self._wake_sender.close()

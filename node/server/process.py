@@ -146,6 +146,10 @@ class ServiceManager:
         """Report that the server accepts connections."""
         self._notify("STATUS=Ready to accept connections\nREADY=1\n")
 
+    def hand_over(self, pid: int) -> None:
+        """Report that another process is the server from now on."""
+        self._notify(f"MAINPID={pid}\n")
+
     def stopping(self) -> None:
         """Report that the server is shutting down."""
         self._notify("STOPPING=1\n")

@@ -174,7 +174,8 @@ class Server:
         # unless the shutdown is forced.
         self.shutdown_hooks: list[Callable[[ShutdownRequest], None]] = []
         self.shutdown_delays: list[ShutdownDelay] = []  # consulted in order, before the hooks
-        self.shutdown_postponed = False  # a shutdown is waiting for replicas
+        self.shutdown_postponed = False  # a shutdown is waiting for replicas, or for clients
+        self.replaced = trio.Event()  # set when a successor has taken over the listening sockets
         self.temp_file = ""  # a temporary file to delete if the process exits at once; "": none
 
         # Periodic work.
@@ -377,6 +378,12 @@ class Server:
         except CannotListen:
             raise ConfigError(refusal) from None
         self._add_listeners(plain + encrypted, encrypted)
+
+    @property
+    def has_clients(self) -> bool:
+        """Whether any client is connected, or is in its TLS handshake."""
+        is_handshaking = self._handshakes is not None and not self._handshakes.idle
+        return is_handshaking or bool(self.hub.connections)
 
     # Running.
 

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import fcntl
 import math
 import os
 import socket
 import sys
+import termios
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -94,6 +96,10 @@ class Network(Connector, Protocol):
 
     def open_wire(self, sock: socket.socket) -> Wire:
         """Return a wire for a client's socket, which must be non-blocking."""
+        ...
+
+    def count_undelivered(self, sock: socket.socket) -> int:
+        """Return how many sent bytes the other side has not acknowledged. 0 if that is unknown."""
         ...
 
     def open_timer(self) -> Timer:
@@ -221,6 +227,12 @@ class SystemNetwork:
 
     def open_wire(self, sock: socket.socket) -> Wire:
         return open_wire(sock)
+
+    def count_undelivered(self, sock: socket.socket) -> int:
+        try:
+            return int.from_bytes(fcntl.ioctl(sock, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+        except (OSError, ValueError):  # only Linux has this request for sockets
+            return 0
 
     def open_timer(self) -> Timer:
         return open_timer()

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import ctypes
+import os
 import sys
+from pathlib import Path
 from typing import Final
 
 _PR_SET_PDEATHSIG: Final = 1
+_PR_GET_PDEATHSIG: Final = 2
 _LIBC: Final = ctypes.CDLL(None) if sys.platform == "linux" else None
 
 
@@ -17,3 +20,22 @@ def die_with_parent(number: int) -> None:
     """
     if _LIBC is not None:
         _LIBC.prctl(_PR_SET_PDEATHSIG, int(number))
+
+
+def find_death_signal() -> int:
+    """Return the signal that :func:`die_with_parent` has set for this process, or 0."""
+    number = ctypes.c_int()
+    if _LIBC is not None:
+        _LIBC.prctl(_PR_GET_PDEATHSIG, ctypes.byref(number))
+    return number.value
+
+
+def is_running(pid: int) -> bool:
+    """Return whether a process exists. On Linux, one that has exited but is not reaped does not."""
+    try:
+        if sys.platform == "linux":
+            return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b") ")[2][:1] not in b"ZX"
+        os.kill(pid, 0)
+    except (FileNotFoundError, ProcessLookupError):
+        return False
+    return True

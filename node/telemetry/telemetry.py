@@ -99,7 +99,8 @@ class Telemetry(Component):
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             self._begin(nursery)
-            await trio.sleep_forever()
+            await self._server.replaced.wait()
+            self._scope.cancel()  # the successor answers at this address
 
     def abandon(self) -> None:
         """Close the parent's sockets in a forked child."""
@@ -124,6 +125,8 @@ class Telemetry(Component):
         return samples
 
     def _unready_reason(self) -> str:
+        if self._server.shutdown_postponed:
+            return "shutting down"
         info: dict[str, object] = {}
         for collect in self._collectors("server", "persistence", "replication", "sentinel"):
             info.update(collect())

@@ -29,6 +29,7 @@ from sentrio.node.replication.sync.catalog.topology import MAX_MESHED_NODES
 from sentrio.sentinel.machine import election
 from sentrio.sentinel.machine.in_sync import is_synchronous
 from sentrio.sentinel.machine.polling import ViewPoller
+from sentrio.sentinel.machine.routers import RouterPoller
 from sentrio.sentinel.machine.shards import MonitoredShard, ShardChanges
 from sentrio.sentinel.machine.state import (
     FAILOVER_IN_PROGRESS,
@@ -70,6 +71,7 @@ class ClusterMonitor:
     def __init__(self, machine: SentinelMachine) -> None:
         self._machine = machine
         self.poller = ViewPoller(machine, self)
+        self._routers = RouterPoller(machine)
 
     # Commands of operators.
 
@@ -123,6 +125,7 @@ class ClusterMonitor:
         """Ask the nodes of all clusters for their views, and publish hellos, each if it is due."""
         for cluster in self._machine.state.clusters.values():
             self.poller.advance(cluster)
+            self._routers.advance(cluster)
             self._announce_epoch(cluster)
             self._machine.hello.publish_in_cluster(cluster)
 

@@ -447,6 +447,8 @@ class MonitoredCluster:
         # of a node is then evaluated even if its view has not changed.
         self.dirty = False
         self.suspected_at = 0  # when ``ClusterMonitor.suspect`` last asked all nodes
+        self.router: InstanceAddress | None = None  # given to clients that ask for ``name``
+        self.routers_due = 0  # when a node is next asked for the cluster's routers
 
     def shard(self, master: Master) -> MonitoredShard | None:
         """Return the shard that a monitored master leads."""

@@ -1,13 +1,18 @@
-"""ioredis behind a router, while a master is killed and slots move."""
+"""ioredis behind a router, while a master is killed, slots move, and routers stop."""
 
 from __future__ import annotations
 
+import os
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
-from sentrio.testing import RouterProcess
+from sentrio.testing import Cluster, RouterProcess, scale_timeout, wait_until
 from tests.clusters import OURS, make_cluster, run_tool
 from tests.plain_clients import Crowd, use_ioredis
+from tests.router_restarts import NO_DEADLINE, RestartableRouter, drain
 
 
 def test_ioredis_sees_one_server(packages: Path) -> None:
@@ -26,3 +31,50 @@ def test_ioredis_sees_one_server(packages: Path) -> None:
         assert crowd.uncertain == 0
         source.kill()
         crowd.go_on()
+
+
+@contextmanager
+def counting(packages: Path, *arguments: str) -> Iterator[Callable[[], None]]:
+    """Run `counter.js`, which must not fail. Yield a function that waits for more increments."""
+    with subprocess.Popen(
+        ["node", str(Path(__file__).with_name("counter.js")), *arguments],
+        env={**os.environ, "NODE_PATH": str(packages)},
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        bufsize=0,
+    ) as process:
+
+        def go_on() -> None:
+            assert process.stdin is not None
+            assert process.stdout is not None
+            process.stdin.write(b"\n")
+            assert process.stdout.readline() == b"done\n"
+
+        try:
+            go_on()
+            yield go_on
+            go_on()
+            process.communicate(timeout=scale_timeout(60))
+        finally:
+            process.kill()
+        assert process.returncode == 0
+
+
+def test_ioredis_notices_no_restart_of_its_router(packages: Path) -> None:
+    with (
+        Cluster(shards=2, replicas=0, sentinels=0) as cluster,
+        RestartableRouter(cluster.nodes) as router,
+        counting(packages, str(router.port)) as go_on,
+    ):
+        for _ in range(2):
+            drain(router.replace())
+            go_on()
+
+
+def test_ioredis_asks_the_sentinels_for_another_router(packages: Path) -> None:
+    with Cluster(shards=1) as cluster, RouterProcess(cluster.nodes, *NO_DEADLINE) as first:
+        sentinel = cluster.sentinels[0]
+        name = sentinel.call("SENTINEL", "CLUSTERS")[0][1]
+        wait_until(lambda: sentinel.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", name), "a router")
+        with RouterProcess(cluster.nodes), counting(packages, str(sentinel.port), name):
+            drain(first.pid)

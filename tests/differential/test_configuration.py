@@ -41,7 +41,7 @@ OWN = {
     *("cluster-announce-for", "cluster-transaction-chunk-size", "cluster-open-slot-timeout"),
     *("cluster-secret", "cluster-previous-secret", "cluster-secret-optional"),
     "protected-control",
-    *("cluster", "router-timeout", "router-order"),
+    *("cluster", "router-timeout", "router-drain-timeout", "router-order"),
     *("router-colocation", "router-colocation-threshold"),
     "router-patience",  # retired: ok
     *(

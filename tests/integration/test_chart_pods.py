@@ -167,6 +167,7 @@ class Release:
         for pod in sentinels:
             rows = self.call(pod, "SENTINEL", "MASTERS", port=26379)
             masters = [dict(zip(row[::2], row[1::2], strict=True)) for row in rows]
+            masters = [master for master in masters if "router" not in master["flags"]]
             found = [(m["flags"], m["num-slaves"], m["num-other-sentinels"]) for m in masters]
             assert found == [("master", str(replicas), "2")] * shards, pod.name
 

@@ -17,7 +17,8 @@ import pytest
 import trustme
 
 from sentrio.node.protocol.slots import key_slot
-from sentrio.testing import SENTRIO, Cluster, Sentinels, Server, wait_until
+from sentrio.node.system.parent import is_running
+from sentrio.testing import SENTRIO, Cluster, Sentinels, Server, scale_timeout, wait_until
 from tests.conftest import require_newest, require_oracle, require_valkey
 from tests.consoles import Visitor, extract_text, running_console, running_up
 from tests.hosts import Network, find_obstacle
@@ -440,6 +441,31 @@ def test_the_playground_outlasts_its_faults(tmp_path: Path) -> None:
             visitor.post(f"/playground/start?server={address}")
         visitor.wait_for("/", "All keys are served")
         visitor.wait_for("/", f"{router} router up")
+
+
+def test_restarting_the_router_fails_no_order(tmp_path: Path) -> None:
+    timeout = str(round(scale_timeout(2000)))
+    words = ["--shards=1", "--replicas=0", "--port=auto", "--router-drain-timeout", timeout]
+    with running_up(tmp_path, *words) as up, Visitor(up["console"]) as visitor:
+        router, old_pid = up["router"]["address"], up["router"]["process_id"]
+
+        def count_orders() -> int:
+            found = re.search(r"Acknowledged ([\d,]+)", visitor.read("/playground"))
+            return int(found[1].replace(",", "")) if found else 0
+
+        visitor.wait_for("/playground", f"{router} router up")
+        visitor.post("/playground/start-shop")
+        wait_until(count_orders, "the first orders")
+        visitor.confirm(f"/confirm/restart?server={router}")
+        visitor.wait_for("/playground", f"Restarting {router} done")
+        wait_until(lambda: not is_running(old_pid), "the end of the old router", 60)
+        count = count_orders()
+        wait_until(lambda: count_orders() > count + 20, "further orders")
+        assert "Lost 0 Duplicated 0 Failed 0" in visitor.read("/playground")
+        # The supervisor is not the parent of the successor, and must still control it.
+        visitor.confirm(f"/confirm/kill?server={router}")
+        visitor.wait_for("/playground", f"{router} router down")
+        wait_until(lambda: "To start it again" in Path(up["log"]).read_text(), "the report")
 
 
 def test_a_cut_and_a_public_address(tmp_path: Path) -> None:

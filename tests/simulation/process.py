@@ -13,7 +13,7 @@ import trio
 from sentrio.node.config import Config, ConfigFileError, make_config
 from sentrio.node.engine.engine import Engine
 from sentrio.node.replication.sync.stall_reporter import ThreadState
-from sentrio.node.server.server import LoadFailed, Server
+from sentrio.node.server.server import LoadFailed, Server, ShutdownRequest
 from sentrio.node.system.clock import Clock
 from sentrio.node.system.log import NOTICE, WARNING, Log
 from sentrio.node.system.replacement import read_file
@@ -210,6 +210,12 @@ class Process:
             return
         self.note("power fails" if power else "killed")
         self._fall(power=power)
+
+    def terminate(self) -> None:
+        """Begin a shutdown, as on SIGTERM."""
+        if self.server is not None:
+            self.note("is told to stop")
+            self.server.shut_down(ShutdownRequest())
 
     def crash_at(self, count: int, afterwards: Callable[[], None]) -> None:
         """Cut the power before the ``count``-th change of the disk from now on."""

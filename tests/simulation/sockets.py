@@ -65,6 +65,10 @@ class _Socket:
     def getpeername(self) -> tuple[str, int]:
         return self.end.peer.address
 
+    def shutdown(self, how: int) -> None:
+        if how == socket.SHUT_WR:
+            self.end.end_output()
+
     def close(self) -> None:
         self._descriptors.all.pop(self._fileno, None)
         self.end.close()
@@ -76,9 +80,6 @@ class _SharedSocket(_Socket):
 
     Only the stream closes the end.
     """
-
-    def shutdown(self, how: int) -> None:
-        return None
 
     def close(self) -> None:
         self._descriptors.all.pop(self._fileno, None)
@@ -354,6 +355,9 @@ class HostNetwork(NodeNetwork):
 
     def connect_blocking(self, host: str, port: int, timeout: float) -> socket.socket:
         raise NotImplementedError
+
+    def count_undelivered(self, sock: socket.socket) -> int:
+        return 0
 
     def open_timer(self) -> Timer:
         return TrioTimer()

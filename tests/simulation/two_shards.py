@@ -140,6 +140,7 @@ class TwoShards(Cluster):
             raise NotYet("the nodes disagree")
         owners = {node.host for node in self.nodes if get_machine(node).myself.slot_count}
         rows = await self.call(self.sentinel, "SENTINEL", "MASTERS")
+        rows = [row for row in rows if b"master,router" not in row]
         if {row[row.index(b"ip") + 1].decode() for row in rows} != owners:
             raise NotYet("the sentinel has other masters")
 

@@ -42,6 +42,7 @@ class Write:
     is_safe: bool = False  # all replicas are known to have it
     may_be_lost: bool = False  # a fault has happened that it need not survive
     was_held: bool = False  # from before it arrived until after it was abandoned
+    was_drained: bool = False  # it was sent to a router that was stopping in an orderly way
 
     def __str__(self) -> str:
         return (
@@ -83,6 +84,12 @@ class Ledger:
         for write in self._find(tags):
             if write.host == host and begin < write.sent_at and write.abandoned_at < end:
                 write.was_held = True
+
+    def note_drain(self, host: str, begin: float) -> None:
+        """Note that a router has just ended a drain, which began at a time."""
+        for write in self.writes:
+            is_awaited = write.abandoned_at == math.inf and write.sent_at > begin
+            write.was_drained |= write.host == host and is_awaited
 
     def check_refused(self, host: str, begin: float) -> None:
         """Raise Broken if a server has acknowledged a write that was sent to it after a time."""
@@ -138,6 +145,8 @@ def _check_absent(write: Write) -> None:
 def _check_present(write: Write, places: list[int]) -> None:
     if write.outcome is Outcome.REFUSED:
         raise Broken(f"{write} was executed")
+    if write.was_drained and write.outcome is Outcome.UNKNOWN:
+        raise Broken(f"{write} was executed by a router that then stopped without a reply")
     if write.was_held:
         raise Broken(f"{write} was held until its client had given up, and executed afterwards")
     if places != list(range(places[0], places[0] + len(write.tokens))):

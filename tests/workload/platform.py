@@ -61,6 +61,10 @@ class Process(Protocol):
         """Kill the process. With ``power``, cut the power of its host if that is possible."""
         ...
 
+    def terminate(self) -> None:
+        """Tell the process to stop, as SIGTERM does. This may return before it has ended."""
+        ...
+
     def freeze(self, is_frozen: bool) -> None:
         """Stop the process or let it continue, as SIGSTOP and SIGCONT do."""
         ...

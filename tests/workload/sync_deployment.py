@@ -178,6 +178,7 @@ class SyncCluster(SyncDeployment, Cluster):
             found = {
                 row["ip"]: (row["flags"], row["num-slaves"], row["num-other-sentinels"])
                 for row in rows
+                if "router" not in row["flags"]
             }
             if found != wanted:
                 raise NotYet(f"{sentinel.name} sees {found}, not {wanted}")

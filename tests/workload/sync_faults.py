@@ -39,6 +39,7 @@ INTERRUPTED_MOVES: Final = 4
 COLOCATION_SECONDS: Final = 6.0  # in which a router should begin to move hot slots
 KILLS: Final = 10
 ROUTER_KILLS: Final = 3
+ROUTER_DRAINS: Final = 2
 MAX_LOCK_TIMEOUTS: Final = 2
 """For how many of the platform's timeouts the locks of a dead router may remain."""
 
@@ -427,6 +428,23 @@ async def _kill_routers(round: Round) -> None:
         await _start_all(round, routers)
 
 
+async def _drain_routers(round: Round) -> None:
+    """Stop routers in an orderly way. Unless more fails, they answer all that they execute."""
+    cluster = round.deployment
+    for _ in range(ROUTER_DRAINS):
+        await round.wait(0.5)
+        router = round.draw.choice(cluster.routers)
+        await cluster.order(router, "PING")
+        began = trio.current_time()
+        router.terminate()
+        while router.is_running:  # noqa: ASYNC110 processes have no events for tests
+            await trio.sleep(POLL_SECONDS)
+        round.stopped_at[router] = trio.current_time()
+        if len(round.names) == 1:
+            round.ledger.note_drain(router.host, began)
+        await _start_all(round, [router])
+
+
 def _start_new_sentinel(round: Round, sentinel: Process) -> None:
     """Start a sentinel without a config file, with an address that may be outdated."""
     deployment = round.deployment
@@ -526,7 +544,7 @@ OPERATIONS: Final[dict[str, Fault]] = faults.OPERATIONS | {
     "change sentinels": _change_sentinels,
     "switch on": _switch_on,
 }
-FAULTS: Final = DISRUPTIONS | OPERATIONS
+FAULTS: Final = DISRUPTIONS | OPERATIONS | {"drain routers": _drain_routers}
 WEIGHTS: Final = {
     "series": 4,
     "long series": 0,

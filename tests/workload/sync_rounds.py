@@ -284,7 +284,9 @@ class ShopWorkload(SyncWorkload):
         self.counts["definitions changed"] = self._administrator.changes
 
     def _draw_plan(self) -> list[list[str]]:
-        return [*super()._draw_plan(), ["kill routers"]]
+        plan = super()._draw_plan()
+        beside = self._deployment.draw.choice([[], [], ["kill"], ["move whole"]])
+        return [*plan, ["kill routers"], [*beside, "drain routers"]]
 
 
 class BackupWorkload(SyncWorkload):

@@ -1,8 +1,9 @@
 """A sample shop whose clients keep count of their orders, and check that each is stored once.
 
-The clients are as naive as can be: they know one address, the router's, and never retry. Each
-appends the numbers of its orders to lists, which are read back until a failover could no longer
-have rolled them back.
+The clients are as naive as can be: they know one address, the router's, and never retry. Like any
+connection pool, they only replace a connection that was closed while it was idle. Each appends the
+numbers of its orders to lists, which are read back until a failover could no longer have rolled
+them back.
 """
 
 from __future__ import annotations
@@ -99,7 +100,8 @@ class Shop:
         ledger = None
         with closing(self._connect()) as connection:
             while self.is_running:
-                await trio.sleep(random.uniform(0.5, 1.5) * VISIT_INTERVAL_SECONDS)
+                with trio.move_on_after(random.uniform(0.5, 1.5) * VISIT_INTERVAL_SECONDS):
+                    await connection.wait_closed()
                 if ledger is None or ledger.sent == LEDGER_ORDERS:
                     ledger = _Ledger(f"sample-orders:{self._run}:{len(self._ledgers)}")
                     self._ledgers.append(ledger)

@@ -82,6 +82,7 @@ def read_masters(reply: Reply) -> list[MasterStatus]:
             quorum=int(fields.get("quorum", 1)),
         )
         for fields in map(parse_pairs, reply)
+        if "router" not in fields["flags"].split(",")
     ]
 
 

@@ -139,6 +139,7 @@ async def _supervise(
     with trio.open_signal_receiver(*numbers) as signals:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(handle_signals, signals)
+            nursery.start_soon(supervisor.watch_successors)
             control_socket = trio.socket.from_stdlib_socket(listener)
             nursery.start_soon(control.accept, control_socket)
             nursery.start_soon(partial(control.serve, follows=True), wrap(owner), lose_owner)

@@ -23,8 +23,9 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.deployment.local.firewall import join_group
+from sentrio.cluster.operator.deployment.local.plan import ROUTER_PID_NAME
 from sentrio.node.client.address import Address
-from sentrio.node.system.parent import die_with_parent
+from sentrio.node.system.parent import die_with_parent, is_running
 
 LOG_NAME: Final = "node.log"
 STOP_TIMEOUT_SECONDS: Final = 20.0
@@ -36,10 +37,12 @@ LOG_TAIL_CHARACTERS: Final = 2000
 
 @dataclass(slots=True)
 class ManagedProcess:
-    """A node or sentinel, with the address at which it listens.
+    """A server, with the address at which it listens.
 
     ``ended`` describes how the process ended, and is empty while it runs. ``is_paused`` is
     whether :meth:`pause` has stopped it, and ``is_dismissed`` whether a request has ended it.
+    ``successors`` are the processes that have replaced a router in place, the current one last.
+    They are in the process group of ``handle``, but are not children of the supervisor.
     """
 
     address: Address
@@ -49,36 +52,72 @@ class ManagedProcess:
     command: Sequence[str] = field(default=(), repr=False)
     is_paused: bool = False
     is_dismissed: bool = False
+    is_router: bool = False
+    successors: list[int] = field(default_factory=list)
 
     @property
     def pid(self) -> int:
-        """The process ID."""
-        return self.handle.pid
+        """The ID of the process that serves new connections."""
+        return self.successors[-1] if self.successors else self.handle.pid
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether the process runs, or one that it has replaced and that still drains."""
+        is_first_alive = self.handle.poll() is None
+        self._find_successor()
+        return is_first_alive or any(self._is_successor_alive(pid) for pid in self.successors)
 
     def has_started(self, pid: int) -> bool:
         """Return whether a process belongs to this one's session, as its descendants do."""
         try:
-            return os.getsid(pid) == self.pid
+            return os.getsid(pid) == self.handle.pid
         except OSError:
             return False
 
+    def _is_successor_alive(self, pid: int) -> bool:
+        return self.has_started(pid) and is_running(pid)
+
+    def _find_successor(self) -> None:
+        """Read the PID file, which a successor writes before the process that it replaces exits."""
+        if self.is_router:
+            with contextlib.suppress(OSError, ValueError):
+                pid = int((self.folder / ROUTER_PID_NAME).read_text())
+                if pid != self.pid and self.has_started(pid):
+                    self.successors.append(pid)
+
     def poll(self) -> bool:
         """Return whether the process has exited since the last call, and update ``ended``."""
-        if self.ended or self.handle.poll() is None:
+        code = self.handle.poll()
+        if self.ended:
             return False
-        self.ended = describe_end(self.handle.returncode)
+        # The state is read first: a process that has exited by then has named its successor.
+        pid = self.pid
+        has_exited = not self._is_successor_alive(pid) if self.successors else code is not None
+        self._find_successor()
+        if not has_exited or pid != self.pid:
+            return False
+        self.ended = "exited" if self.successors else describe_end(self.handle.returncode)
         self.is_paused = False
         return True
 
+    def send_signal(self, number: int) -> None:
+        """Signal the process unless it has exited, and for a router all that it has replaced."""
+        if not self.is_router:
+            self.handle.send_signal(number)
+        elif self.is_alive:
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                os.killpg(self.handle.pid, number)
+
     def pause(self, is_paused: bool) -> None:
         """Stop the process or let it continue, unless it has exited."""
-        self.handle.send_signal(signal.SIGSTOP if is_paused else signal.SIGCONT)
+        self.send_signal(signal.SIGSTOP if is_paused else signal.SIGCONT)
         self.is_paused = is_paused and not self.ended
 
     def restart(self) -> None:
         """Restart the process, which must have exited. Raises OSError."""
+        self.send_signal(signal.SIGTERM)  # a replaced router may still be draining
         self.handle = start(self.command, self.folder, self.address).handle
-        self.ended, self.is_dismissed = "", False
+        self.ended, self.is_dismissed, self.successors = "", False, []
 
     def tail(self) -> str:
         """Return the end of the log."""
@@ -132,17 +171,17 @@ async def stop(
     killed: list[ManagedProcess] = []
     try:
         for process in processes:
-            if process.handle.poll() is None:
-                process.handle.terminate()
+            if process.is_alive:
+                process.send_signal(signal.SIGTERM)
                 process.pause(False)
         with trio.move_on_after(limit):
             for process in processes:
-                while process.handle.poll() is None:  # noqa: ASYNC110
+                while process.is_alive:  # noqa: ASYNC110
                     await trio.sleep(POLL_INTERVAL_SECONDS)
     finally:
         for process in processes:
-            if process.handle.poll() is None:
-                process.handle.kill()
+            if process.is_alive:
+                process.send_signal(signal.SIGKILL)
                 killed.append(process)
             process.handle.wait()
             process.poll()

@@ -11,7 +11,7 @@
 | `resize SHARDS` | as `ready`, once the cluster has this many shards |
 | `kill PORT`, `kill all` | nothing, after SIGKILL |
 | `pause PORT`, `resume PORT` | nothing, after SIGSTOP or SIGCONT |
-| `restart PORT` | as `start PORT wait`, after stopping the process in an orderly way |
+| `restart PORT` | as `start PORT wait`, after an orderly stop. A router is replaced in place |
 | `follow` | nothing, once the cluster has stopped. Until then, the client receives all events |
 | `down` | nothing, once the cluster has stopped in an orderly way |
 """
@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import signal
 from collections.abc import Sequence
 from dataclasses import asdict, replace
 from functools import partial
@@ -154,7 +155,7 @@ class ControlHandlers:
         """Kill processes. Raises Refused."""
         for process in self._find(words):
             process.is_dismissed = True
-            process.handle.kill()
+            process.send_signal(signal.SIGKILL)
 
     async def pause(self, words: Sequence[str], *, is_paused: bool) -> None:
         """Pause or resume processes. Raises Refused."""
@@ -163,11 +164,14 @@ class ControlHandlers:
             self._supervisor.log(f"{process.address} {'paused' if is_paused else 'resumed'}")
 
     async def restart(self, words: Sequence[str]) -> list[str]:
-        """Stop processes with SIGTERM, and start them again. Raises ToolError."""
-        processes = self._find(words)
+        """Stop processes with SIGTERM and start them, or replace the router. Raises ToolError."""
+        supervisor, processes = self._supervisor, self._find(words)
+        if processes == supervisor.routers and not (processes[0].ended or processes[0].is_paused):
+            await supervisor.replace_router(processes[0])
+            return [str(processes[0].address)]
         for process in processes:
             process.is_dismissed = True
-        await stop(processes)
+        await stop(processes, supervisor.find_stop_timeout(processes))
         return await self.start([*words, "wait"])
 
     async def follow(self, _: Sequence[str]) -> None:

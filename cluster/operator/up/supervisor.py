@@ -6,7 +6,9 @@ It has neither a terminal nor a socket. :mod:`.launch` runs it as a process of i
 
 from __future__ import annotations
 
+import os
 import shutil
+import signal
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
@@ -48,7 +50,7 @@ from sentrio.cluster.operator.deployment.node_pool import NodePool, pause_pollin
 from sentrio.cluster.operator.tool.forming import check_memory
 from sentrio.cluster.operator.up.formation import form, reshape
 from sentrio.cluster.operator.up.ports import claim_ports
-from sentrio.cluster.operator.up.processes import LOG_NAME, ManagedProcess, start, stop
+from sentrio.cluster.operator.up.processes import LOG_NAME, STOP_TIMEOUT_SECONDS, ManagedProcess, start, stop
 from sentrio.cluster.operator.up.readiness import (
     await_answers,
     await_archive,
@@ -60,12 +62,14 @@ from sentrio.cluster.operator.up.sentinels import CLUSTER_NAME, CONFIG_NAME, pre
 from sentrio.node.client.address import LOOPBACK, Address
 from sentrio.node.client.errors import Unreachable
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET
+from sentrio.node.server import succession
 
 STOP_SECONDS: Final = 2.0
 """How long other shards get to report that they need an operator too, once one has."""
 READY_TIMEOUT_SECONDS: Final = 60.0
 """Seconds that a formed cluster may take until it is ready."""
 POLL_INTERVAL_SECONDS: Final = 0.05
+SUCCESSOR_POLL_INTERVAL_SECONDS: Final = 0.5
 REPLY_TIMEOUT_SECONDS: Final = 5.0
 NO_ADDRESS: Final = Address(LOOPBACK, 0)  # of the archiver, which does not listen
 
@@ -164,6 +168,11 @@ class ClusterSupervisor:
         if self.nodes and all(node.ended and not node.is_dismissed for node in self.nodes):
             self._all_nodes_exited.set()
 
+    def find_stop_timeout(self, processes: Sequence[ManagedProcess]) -> float:
+        """Return how many seconds these processes may take to exit after SIGTERM."""
+        has_router = any(process.is_router for process in processes)
+        return STOP_TIMEOUT_SECONDS + (self.plan.drain_seconds if has_router else 0)
+
     def _describe_end(self, process: ManagedProcess) -> str:
         verb = "was " if process.ended.startswith("killed") else ""
         words = f"sentrio up{describe_folder(self.folder)} --start {process.address.port}"
@@ -183,6 +192,30 @@ class ClusterSupervisor:
                 raise Failed(f"{process.address} cannot be started: {error.strerror}") from None
             self.log(f"{process.address} restarted (process {process.pid})")
         return ended
+
+    async def replace_router(self, router: ManagedProcess) -> None:
+        """Restart the running router in place, so that no client notices. Raises Failed."""
+        await await_router(self.pool, router)  # one that is still starting would miss the signal
+        old_pid, log_path = router.pid, router.folder / LOG_NAME
+        logged_bytes = log_path.stat().st_size
+        os.kill(old_pid, signal.SIGUSR2)
+        with trio.move_on_after(2 * succession.START_TIMEOUT_SECONDS):
+            while router.pid == old_pid and not router.ended:
+                if succession.FAILURE.encode() in log_path.read_bytes()[logged_bytes:]:
+                    break
+                await trio.sleep(POLL_INTERVAL_SECONDS)
+                with outside_request():
+                    self.poll()
+        if router.pid == old_pid:
+            raise Failed(f"The router was not restarted. The end of its log:\n{router.tail()}")
+        self.log(f"{router.address} restarted (process {router.pid})")
+
+    async def watch_successors(self) -> None:
+        """Report the exit of a router that has replaced another, for which no SIGCHLD comes."""
+        while True:
+            await trio.sleep(SUCCESSOR_POLL_INTERVAL_SECONDS)
+            if any(router.successors for router in self.routers):
+                self.poll()
 
     async def await_answers(self, processes: Sequence[ManagedProcess]) -> None:
         """Wait until these processes answer. Raises Failed."""
@@ -281,9 +314,9 @@ class ClusterSupervisor:
         self._start_sentinels()
         if plan.router:
             home = self.folder.absolute() / ROUTER_HOME
-            self.routers.append(
-                self._start(plan.router_words(), home, Address(LOOPBACK, plan.router))
-            )
+            router = self._start(plan.router_words(), home, Address(LOOPBACK, plan.router))
+            router.is_router = True
+            self.routers.append(router)
         is_resized = size["shards"] != plan.shards or RESIZING in size
         if not is_resized:
             await form(self.pool, plan, self.folder, self.log)
@@ -366,10 +399,11 @@ class ClusterSupervisor:
 
     async def _stop_processes(self) -> None:
         self.pool.close()
-        # Stop the sentinels first, or they would start a failover.
+        # The router needs all others to answer its last requests. The sentinels go before the
+        # nodes, or they would start a failover.
         helpers = [*self._consoles, *self._archivers]
-        for group in ([*helpers, *self.routers, *self.sentinels], self.nodes):
-            for process in await stop(group):
+        for group in ([*helpers, *self.routers], self.sentinels, self.nodes):
+            for process in await stop(group, self.find_stop_timeout(group)):
                 self.log(f"{process.address} did not stop in time and was killed")
         if self.nodes:
             self.log(f"All nodes have stopped. Their data is kept in {self.folder}.")

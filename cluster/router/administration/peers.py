@@ -57,6 +57,8 @@ class Peers:
         self._discovery = discovery
         self._own_addresses: set[Address] = set()
         self._has_warned = False
+        self._is_announcing = True
+        self.has_others = False  # the nodes knew of another live router when they were last asked
         server.engine.number_sessions_from(self.id_base + 1)
 
     def is_own(self, client_id: int) -> bool:
@@ -69,6 +71,27 @@ class Peers:
         while True:
             await self.find_routers()
             await trio.sleep(ANNOUNCE_INTERVAL_SECONDS)
+
+    def leave_address(self) -> None:
+        """Stop announcing this router, because a successor listens at its address."""
+        self._is_announcing = False
+        self._own_addresses.clear()
+
+    async def withdraw(self) -> None:
+        """Make the nodes list this router as down, so that sentinels stop naming it to clients.
+
+        A node does so once the connection of the last announcement has closed.
+        """
+        request = self._make_announcement()
+        self._is_announcing = False
+
+        async def tell(node: UpstreamNode) -> None:
+            with contextlib.suppress(Unreachable):
+                await self._discovery.find_probe(node).call_and_close(request)
+
+        async with trio.open_nursery() as nursery:
+            for node in self._dispatcher.list_nodes():
+                nursery.start_soon(tell, node)
 
     async def wait_for_cluster(self) -> None:
         """Wait a moment for the first slot map of a router that has just started."""
@@ -97,17 +120,18 @@ class Peers:
         async def announce(node: UpstreamNode) -> None:
             with contextlib.suppress(Unreachable):
                 await self._discovery.identify(node)
-                reply = await self._discovery.find_probe(node).call(request)
+                reply = await self._discovery.find_probe(node).call(self._make_announcement())
                 if isinstance(reply, ErrorReply):
                     self._warn_refused(reply)
                     return
+                routers = list(map(parse_pairs, reply))
+                self.has_others = sum(each["state"] == "ok" for each in routers) > 1
                 found[node] = [
                     parse_address(each["address"])
-                    for each in map(parse_pairs, reply)
+                    for each in routers
                     if each["silent-ms"] < MAX_ROUTER_SILENCE_MS
                 ]
 
-        request = self._make_announcement()
         async with trio.open_nursery() as nursery:
             for node in found:
                 nursery.start_soon(announce, node)
@@ -122,7 +146,9 @@ class Peers:
         port = next(filter(None, map(config.integer, names)), 0)
         hosts = [host.strip("-") for host in config.values("bind")]
         host = hosts[0] if hosts and WILDCARD_ADDRESSES.isdisjoint(hosts) else ""
-        return ["CLUSTER", "ROUTER_ANNOUNCE", host, str(port)] if port else ["CLUSTER", "ROUTERS"]
+        if not port or not self._is_announcing:
+            return ["CLUSTER", "ROUTERS"]
+        return ["CLUSTER", "ROUTER_ANNOUNCE", host, str(port)]
 
     def _warn_refused(self, error: ErrorReply) -> None:
         if error.code == "NOPERM" and not self._has_warned:

@@ -13,6 +13,8 @@ replies.
 
 from __future__ import annotations
 
+import contextlib
+import socket
 import traceback
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
@@ -35,8 +37,6 @@ from sentrio.node.server.hub import Hub
 from sentrio.node.system.poller import READABLE, WRITABLE
 
 if TYPE_CHECKING:
-    import socket
-
     from sentrio.node.system.wire import Wire
 
 READ_BYTES: Final = 64 * 1024
@@ -416,6 +416,12 @@ class PipelinedConnection:
             or (receiver is not None and not receiver.admit(splitter.size))
         ):
             splitter.discard(DISCARDED)
+
+    def end_requests(self) -> None:
+        """Close the sending side. The node then ends a blocked command as if it had timed out."""
+        if self.sock is not None:
+            with contextlib.suppress(OSError):  # the poller reports it
+                self.sock.shutdown(socket.SHUT_WR)
 
     def close(self) -> None:
         """Close the connection, and forget its requests."""

@@ -94,6 +94,12 @@ class UpstreamProbe:
         async with self._lock:
             return (await self._ask([request]))[0]
 
+    async def call_and_close(self, request: Sequence[str]) -> None:
+        """Send a request as the last one of the current connection. Raises Unreachable."""
+        async with self._lock:
+            await self._ask([request])
+            self.close()
+
     async def try_password(self, password: str | bytes) -> tuple[bool, bool]:
         """Return whether a new client needs a password, and whether this one is refused.
 

@@ -15,7 +15,7 @@ from sentrio.cluster.operator.deployment.local.certificates import DIRECTIVES, d
 from sentrio.node.client.address import LOOPBACK, Address
 from sentrio.node.client.login import Credentials
 from sentrio.node.config.modules import LOAD_OPTION
-from sentrio.node.config.router import concerns_routing
+from sentrio.node.config.router import DRAIN_TIMEOUT_MS, concerns_routing
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET
 
 FIRST_PORT: Final = 7000
@@ -28,6 +28,7 @@ checkout.
 NODE_COMMAND: Final = [*PROGRAM, "node"]
 SENTINEL_COMMAND: Final = [*PROGRAM, "sentinel"]
 ROUTER_COMMAND: Final = [*PROGRAM, "router"]
+ROUTER_PID_NAME: Final = "router.pid"
 ROUTER_PORT: Final = 6379
 """The default port of Redis. If it is in use, the router takes the next free one."""
 CONSOLE_PORT: Final = 8379
@@ -237,6 +238,12 @@ class ClusterPlan:
         """Return the command line of the archiver for the cluster in ``folder``."""
         return [*PROGRAM, "cluster", "backup", f"--dir={folder}", "--follow", self.archive]
 
+    @property
+    def drain_seconds(self) -> float:
+        """The router's `router-drain-timeout`."""
+        value = find_directive(self.directives, "router-drain-timeout")
+        return (int(value) if value.isdecimal() else DRAIN_TIMEOUT_MS) / 1000
+
     def router_words(self) -> list[str]:
         """Return the command line of the router."""
         databases = find_directive(self.directives, "cluster-databases")
@@ -244,6 +251,7 @@ class ClusterPlan:
             *ROUTER_COMMAND,
             *("--cluster", ",".join(map(str, self.addresses))),
             *("--tls-port" if self.tls else "--port", str(self.router), "--bind", LOOPBACK),
+            *("--pidfile", ROUTER_PID_NAME),
             *(TLS_ARGUMENTS if self.tls else ()),
             *self._login_words("--masteruser", "--masterauth"),
             *self.secret_words,

@@ -40,6 +40,12 @@ class PrivatePools:
         else:
             self._dispatcher.close_pool(pool)
 
+    def discard(self, client: Client) -> None:
+        """Close the client's borrowed connections, because one of them cannot be used again."""
+        pool, client.blocking_pool = client.blocking_pool, None
+        if pool is not None:
+            self._dispatcher.close_pool(pool)
+
     def close_idle(self) -> None:
         """Close the connections that no client has borrowed, unless their identity has clients."""
         for key in self._idle.keys() - self._dispatcher.shared.keys():

@@ -79,10 +79,12 @@ class Waiter(QueueMember):
         self._client = client
         self._command = call.command
         self._arguments = arguments
+        self._is_pipelined = call.is_pipelined
         self._wait = client.block(call, 0, NULL_ARRAY)
         self._state = STARTING
         self._is_distributed = False  # it waits in the router, and never again at a node
         self._is_expired = False  # its timeout has passed, but a node's answer is missing
+        self._is_withdrawn = False  # the node has been told to end it
         self._depth = 0  # how many keys the last attempt had
         self._request: Request | None = None
         self._job: Job | None = None  # the attempt in progress, if it is a transaction
@@ -94,6 +96,7 @@ class Waiter(QueueMember):
     def start(self) -> None:
         """Begin to execute the command."""
         self._wait.on_end = self._abandon
+        self._client.withdraw = self._withdraw
         client, count = self._client, len(self._arguments.keys)
         if self._count_keys_at_first_node() < count:
             self._wait_in_router()
@@ -236,7 +239,11 @@ class Waiter(QueueMember):
         self._request = None
         if self._state == ENDED:
             return
-        if self._is_expired and wire.startswith(NOT_EXECUTED):
+        if self._is_withdrawn:
+            self._context.pools.discard(self._client)
+        if self._is_withdrawn and (wire in NULLS or wire.startswith(NOT_EXECUTED)):
+            self._end_unexecuted()
+        elif self._is_expired and wire.startswith(NOT_EXECUTED):
             self._time_out()
         elif wire == NEEDS_TRANSACTION:
             self._client.dispatcher.refresh_soon()
@@ -390,6 +397,37 @@ class Waiter(QueueMember):
     def _time_out(self) -> None:
         self.finish(encode(NULL_ARRAY, self._client.session.protocol))
 
+    # The drain.
+
+    def _withdraw(self) -> None:
+        """End the command if it has taken nothing. If that is not known yet, find out."""
+        request, pool = self._request, self._client.blocking_pool
+        if request is not None and pool is not None and self._command.flags & WRITE:
+            hold = pool.holds.get(request.slot)
+            if self._is_withdrawn or (hold is not None and hold.recoveries):
+                return
+            for upstream in pool.upstreams.values():
+                if upstream.get_running() is not None:
+                    # The node's reply tells whether it had just taken an element.
+                    self._is_withdrawn = request.pinned = True
+                    upstream.end_requests()
+                    return
+        if self._state != ATTEMPTING or (self._job is not None and self._job.cancel()):
+            self._end_unexecuted()
+
+    def _end_unexecuted(self) -> None:
+        """Leave the command unanswered, so that the client sends it to another router.
+
+        The client would also resend the executed part of a pipeline, so there it times out.
+        """
+        if self._is_pipelined:
+            self._time_out()
+        elif self._state != ENDED:
+            self._client.connection.ignores_input = True
+            self._client.connection.clear_backlog()
+            self._client.session.engine.blocking.cancel(self._wait)
+            self._client.connection.wake()
+
     # The end.
 
     def finish(self, wire: bytes) -> None:
@@ -399,6 +437,7 @@ class Waiter(QueueMember):
     def _abandon(self, wait: Wait) -> None:
         """Withdraw whatever is pending. The engine calls this when the wait ends in any way."""
         self._state, self.is_idle = ENDED, False
+        self._client.withdraw = None
         job, self._job = self._job, None
         if job is not None:
             job.cancel()

@@ -20,6 +20,8 @@ spec:
         {{- include "sentrio.serverAnnotations" . | nindent 8 }}
     spec:
       {{- include "sentrio.pod" (list . false) | nindent 6 }}
+      {{- /* The preStop hook, the drain, and some time to exit. */}}
+      terminationGracePeriodSeconds: {{ add 15 (div (get .Values.routers.config "router-drain-timeout" | default 15000) 1000) }}
       topologySpreadConstraints:
         {{- range list "kubernetes.io/hostname" "topology.kubernetes.io/zone" }}
         - topologyKey: {{ . }}

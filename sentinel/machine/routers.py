@@ -1,0 +1,75 @@
+"""Chooses the router that clients get when they ask for a master with a cluster's name.
+
+The nodes know which routers are up (`cluster/mode/commands/routers.py`), and the sentinel asks one
+of them every second. It keeps its choice while that router is up, because some clients drop their
+connections when the address changes. Sentinels need not agree, since every router serves all keys.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from sentrio.node.client.address import parse_address
+from sentrio.node.protocol.resp import Reply
+from sentrio.sentinel.machine.state import S_DOWN, InstanceAddress, MonitoredCluster
+
+if TYPE_CHECKING:
+    from sentrio.sentinel.machine.machine import SentinelMachine
+
+PERIOD_MS: Final = 1_000
+REFUSED_PERIOD_MS: Final = 60_000  # after an error, since each denial appears in the node's ACL LOG
+# Routers announce themselves every five seconds. One whose host has died closes no connection.
+MAX_SILENCE_MS: Final = 7_000
+
+
+class RouterPoller:
+    """Keeps ``MonitoredCluster.router`` current."""
+
+    def __init__(self, machine: SentinelMachine) -> None:
+        self._machine = machine
+
+    def advance(self, cluster: MonitoredCluster) -> None:
+        """Ask a node for its routers, if that is due. Nodes of Redis and Valkey know none."""
+        machine = self._machine
+        if machine.now < cluster.routers_due - machine.early_send_ms:
+            return
+        cluster.routers_due = machine.now + PERIOD_MS
+        # Always the same node while it is healthy: two may see a router at different addresses.
+        for node in cluster.instances(machine.state):
+            if node.link.commands_open and not node.has(S_DOWN) and "sentrio_version:" in node.info:
+                request = [machine.command(node, "CLUSTER"), b"ROUTERS"]
+                machine.request(node, request, partial(self._choose, cluster), is_urgent=True)
+                return
+
+    def _choose(self, cluster: MonitoredCluster, reply: Reply) -> None:
+        machine = self._machine
+        if not isinstance(reply, list):
+            cluster.routers_due = machine.now + REFUSED_PERIOD_MS
+            return
+        live = [address for address in map(_read_live_address, reply) if address is not None]
+        old = cluster.router
+        # Without a live router, the last one is the best guess. The node may just have restarted.
+        if not live or (old is not None and any(address.is_same(old) for address in live)):
+            return
+        new = cluster.router = live[0]
+        if old is not None:
+            text = f"{cluster.name} {old.host} {old.port} {new.host} {new.port}"
+            machine.emit_raw_event("notice", "+switch-master", cluster, text)
+
+
+def _read_live_address(entry: Reply) -> InstanceAddress | None:
+    """Return the address in an entry of CLUSTER ROUTERS, or None if that router is not up."""
+    if not isinstance(entry, list):
+        return None
+    fields = {entry[at]: entry[at + 1] for at in range(0, len(entry) - 1, 2)}
+    text, silent_ms = fields.get(b"address"), fields.get(b"silent-ms")
+    if not isinstance(text, bytes) or not isinstance(silent_ms, int):
+        return None
+    if fields.get(b"state") != b"ok" or silent_ms > MAX_SILENCE_MS:
+        return None
+    try:
+        address = parse_address(text.decode())
+    except ValueError:
+        return None
+    return InstanceAddress(address.host, address.port, address.host)

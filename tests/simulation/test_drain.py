@@ -1,0 +1,188 @@
+"""Where a stopping router ends its clients' connections. That depends on timing, which is exact here."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+import pytest
+import trio
+
+from sentrio.node.client.codec import Reply
+from sentrio.node.client.errors import ErrorReply
+from tests.simulation.everything import Helper
+from tests.simulation.two_shards import TwoShards, run_scenario
+from tests.workload.clients import Disconnected, Link
+
+COUNTER: Final = "{b}counter"
+INCREMENT: Final = ("INCR", COUNTER)
+TIMEOUT_SECONDS: Final = 8
+
+
+async def start_router(cluster: TwoShards) -> tuple[Helper, Link]:
+    """Return a new router, and a connection to it."""
+    port = cluster.platform.port
+    lines = [f"cluster {cluster.first[0].host}:{port}", f"router-drain-timeout {TIMEOUT_SECONDS}000"]
+    router = cluster.create("r", "router", lines)
+    assert isinstance(router, Helper)
+    router.start()
+    await cluster.order(router, "SET", COUNTER, 0)
+    link = Link("client", router.host, await cluster.platform.connector.connect(router.host, port))
+    assert await call(link, "PING") == b"PONG"
+    return router, link
+
+
+async def call(link: Link, *words: str) -> Reply:
+    await link.send([words])
+    return await link.read()
+
+
+async def read_rest(link: Link) -> list[Reply]:
+    replies = []
+    with suppress(Disconnected):
+        while True:
+            replies.append(await link.read())
+    return replies
+
+
+async def read_counter(cluster: TwoShards, router: Helper) -> int:
+    """Return the counter once the router has ended."""
+    await cluster.wait_until(lambda: not router.is_running)
+    return int(await cluster.route(cluster.first[0], "GET", COUNTER))
+
+
+@pytest.mark.parametrize("parts", [5, 40])
+def test_a_pipeline_that_arrives_in_parts_is_answered_whole(parts: int) -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        router, link = await start_router(cluster)
+        router.terminate()
+        for _ in range(parts):
+            await link.send([INCREMENT])
+            await trio.sleep(0.04)
+        assert await read_rest(link) == list(range(1, parts + 1))
+        assert await read_counter(cluster, router) == parts
+
+    run_scenario(scenario)
+
+
+def test_a_busy_client_is_closed_after_a_reply_and_its_next_request_is_not_executed() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        router, link = await start_router(cluster)
+        router.terminate()
+        began, last = trio.current_time(), 0
+        with suppress(Disconnected):
+            while True:
+                last = await call(link, *INCREMENT)
+        assert trio.current_time() < began + 1
+        assert await read_counter(cluster, router) == last > 0
+
+    run_scenario(scenario)
+
+
+def test_a_client_that_never_pauses_gets_a_reply_to_all_that_was_executed() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        router, link = await start_router(cluster)
+
+        async def send() -> None:
+            with suppress(Disconnected):
+                while True:
+                    await link.send([INCREMENT])
+                    await trio.sleep(0.02)
+
+        router.terminate()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(send)
+            replies = await read_rest(link)
+        assert replies == list(range(1, await read_counter(cluster, router) + 1))
+        assert len(replies) > 100
+
+    run_scenario(scenario)
+
+
+def test_a_slow_transaction_ends_before_its_connection() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        router, link = await start_router(cluster)
+        assert await call(link, "WATCH", COUNTER) == b"OK"
+        router.terminate()
+        for request in (["GET", COUNTER], ["MULTI"], INCREMENT):
+            await trio.sleep(TIMEOUT_SECONDS / 7)
+            await call(link, *request)
+        await trio.sleep(TIMEOUT_SECONDS / 7)
+        await link.send([["EXEC"]])
+        assert await read_rest(link) == [[1]]
+
+    run_scenario(scenario)
+
+
+def test_a_transaction_that_stays_open_does_not_keep_the_router_running() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        router, link = await start_router(cluster)
+        await link.send([["MULTI"], INCREMENT])
+        router.terminate()
+        with trio.fail_after(TIMEOUT_SECONDS):
+            assert await read_rest(link) == [b"OK", b"QUEUED"]
+            assert await read_counter(cluster, router) == 0
+
+    run_scenario(scenario)
+
+
+def test_a_request_waits_for_a_failover() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        router, link = await start_router(cluster)
+        cluster.first[0].crash(power=True)
+        await link.send([INCREMENT])
+        router.terminate()
+        assert await read_rest(link) == [1]
+
+    run_scenario(scenario)
+
+
+def test_requests_get_an_error_at_the_deadline() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        router, link = await start_router(cluster)
+        for node in cluster.first:
+            node.freeze(True)
+        requests: list[Sequence[str]] = [INCREMENT, ["PING"], ["BLPOP", "{b}jobs", "0"], INCREMENT]
+        await link.send(requests)
+        router.terminate()
+        began = trio.current_time()
+        replies = await read_rest(link)
+        cluster.repair()
+        assert trio.current_time() < began + TIMEOUT_SECONDS + 1
+        codes = [each.code if isinstance(each, ErrorReply) else each for each in replies]
+        assert codes == ["UNCONFIRMED", b"PONG", "UNCONFIRMED", "UNCONFIRMED"]
+
+    run_scenario(scenario)
+
+
+def test_an_element_that_a_node_has_just_popped_is_delivered() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        router, link = await start_router(cluster)
+        master, replica = cluster.first
+        await link.send([["BLPOP", "{b}jobs", "0"]])
+        await trio.sleep(0.2)
+        replica.freeze(True)  # the master holds its replies until the replica has the pop
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(cluster.call, master, "RPUSH", "{b}jobs", "job")
+            await trio.sleep(0.05)
+            router.terminate()
+            await trio.sleep(0.1)
+            replica.freeze(False)
+        assert await read_rest(link) == [[b"{b}jobs", b"job"]]
+
+    run_scenario(scenario)
+
+
+def test_a_replaced_router_keeps_its_clients_until_the_timeout() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        router, link = await start_router(cluster)
+        assert router.server is not None
+        router.server.replaced.set()
+        await trio.sleep(TIMEOUT_SECONDS - 1)
+        assert await call(link, *INCREMENT) == 1
+        with trio.fail_after(2):
+            assert await read_rest(link) == []
+        assert await read_counter(cluster, router) == 1
+
+    run_scenario(scenario)
