@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
 # A client that closes only its sending side does that right after its last request.
 MAX_HALF_CLOSE_DELAY_MS: Final = 500
+TCP_CORK: Final[int] = vars(socket).get("TCP_CORK", 0)  # only Linux has it
 
 
 class Connection:
@@ -93,6 +94,12 @@ class Connection:
     def has_held_output(self) -> bool:
         """True if replies wait for `Hub.release_output`."""
         return len(self.unsent) > 1 and len(self.unsent[0]) == 0
+
+    def cork(self) -> None:
+        """Make the last replies share a packet with the end of the stream, if possible."""
+        if TCP_CORK:
+            with contextlib.suppress(OSError):  # not TCP
+                self.sock.setsockopt(socket.IPPROTO_TCP, TCP_CORK, 1)
 
     def end_output(self) -> None:
         """Send the end of the stream, but keep the socket open. ``unsent`` must be empty."""

@@ -175,7 +175,7 @@ class Succession:
             for address, found in self.network.listeners.items()
         }
         inherited = {"listeners": listeners, "ready": ready_fd, "owner": self._owner}
-        # A script names its own interpreter, so a changed symbolic link selects another installation.
+        # A script names its own interpreter, so a changed link selects another installation.
         is_script = not sys.argv[0].endswith(".py") and sys.argv[0] != "-c"
         return subprocess.Popen(
             sys.argv if is_script else sys.orig_argv,

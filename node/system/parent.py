@@ -33,9 +33,10 @@ def find_death_signal() -> int:
 def is_running(pid: int) -> bool:
     """Return whether a process exists. On Linux, one that has exited but is not reaped does not."""
     try:
-        if sys.platform == "linux":
-            return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b") ")[2][:1] not in b"ZX"
         os.kill(pid, 0)
+        status = Path(f"/proc/{pid}/stat").read_bytes() if _LIBC is not None else b""
     except (FileNotFoundError, ProcessLookupError):
         return False
-    return True
+    except PermissionError:  # it belongs to another user
+        return True
+    return not status.rpartition(b") ")[2].startswith((b"Z", b"X"))

@@ -11,14 +11,14 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.client.address import parse_address
-from sentrio.node.protocol.resp import Reply
+from sentrio.node.protocol.resp import Error, Reply
 from sentrio.sentinel.machine.state import S_DOWN, InstanceAddress, MonitoredCluster
 
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import SentinelMachine
 
 PERIOD_MS: Final = 1_000
-REFUSED_PERIOD_MS: Final = 60_000  # after an error, since each denial appears in the node's ACL LOG
+DENIED_PERIOD_MS: Final = 60_000  # after a denial, each of which appears in the node's ACL LOG
 # Routers announce themselves every five seconds. One whose host has died closes no connection.
 MAX_SILENCE_MS: Final = 7_000
 
@@ -44,8 +44,9 @@ class RouterPoller:
 
     def _choose(self, cluster: MonitoredCluster, reply: Reply) -> None:
         machine = self._machine
+        if isinstance(reply, Error) and reply.text.startswith(b"NOPERM"):
+            cluster.routers_due = machine.now + DENIED_PERIOD_MS
         if not isinstance(reply, list):
-            cluster.routers_due = machine.now + REFUSED_PERIOD_MS
             return
         live = [address for address in map(_read_live_address, reply) if address is not None]
         old = cluster.router

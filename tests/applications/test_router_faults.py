@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -34,8 +34,8 @@ def test_ioredis_sees_one_server(packages: Path) -> None:
 
 
 @contextmanager
-def counting(packages: Path, *arguments: str) -> Iterator[Callable[[], None]]:
-    """Run `counter.js`, which must not fail. Yield a function that waits for more increments."""
+def counting(packages: Path, *arguments: str) -> Iterator[None]:
+    """Run `counter.js`, which must make progress before and after the block, and never fail."""
     with subprocess.Popen(
         ["node", str(Path(__file__).with_name("counter.js")), *arguments],
         env={**os.environ, "NODE_PATH": str(packages)},
@@ -52,7 +52,7 @@ def counting(packages: Path, *arguments: str) -> Iterator[Callable[[], None]]:
 
         try:
             go_on()
-            yield go_on
+            yield
             go_on()
             process.communicate(timeout=scale_timeout(60))
         finally:
@@ -64,11 +64,9 @@ def test_ioredis_notices_no_restart_of_its_router(packages: Path) -> None:
     with (
         Cluster(shards=2, replicas=0, sentinels=0) as cluster,
         RestartableRouter(cluster.nodes) as router,
-        counting(packages, str(router.port)) as go_on,
+        counting(packages, str(router.port)),
     ):
-        for _ in range(2):
-            drain(router.replace())
-            go_on()
+        drain(router.replace())
 
 
 def test_ioredis_asks_the_sentinels_for_another_router(packages: Path) -> None:

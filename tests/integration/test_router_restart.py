@@ -151,7 +151,9 @@ def test_a_restart_refuses_no_connection_and_keeps_sessions(cluster: Cluster) ->
             assert client("WATCH", "a") == OK
             with Visitor(router.port, path):
                 old = router.replace()
-            assert httpx.get(f"http://127.0.0.1:{port}/readyz", timeout=scale_timeout(20)).is_success
+            assert httpx.get(
+                f"http://127.0.0.1:{port}/readyz", timeout=scale_timeout(20)
+            ).is_success
             with Client(router) as newer:
                 assert client_id(newer) >> 32 != client_id(client) >> 32
                 assert b"id=%d " % client_id(newer) in client("CLIENT", "LIST")  # type: ignore[operator]
@@ -241,7 +243,9 @@ def test_redis_py_notices_no_restart_with_tls() -> None:
 
 def test_sentinel_clients_move_to_a_live_router() -> None:
     with Cluster(shards=1, replicas=1) as cluster, ExitStack() as stack:
-        started = [stack.enter_context(RouterProcess(cluster.nodes, *NO_DEADLINE)) for _ in range(3)]
+        started = [
+            stack.enter_context(RouterProcess(cluster.nodes, *NO_DEADLINE)) for _ in range(3)
+        ]
         routers = {router.port: router for router in started}
         sentinel = cluster.sentinels[0]
         name = sentinel.call("SENTINEL", "CLUSTERS")[0][1]
@@ -252,7 +256,7 @@ def test_sentinel_clients_move_to_a_live_router() -> None:
             address = sentinel.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", name)
             return int(address[1]) if address else 0
 
-        port = wait_until(find_port, "a router")
+        wait_until(find_port, "a router")
         client = stack.enter_context(finder.master_for(name, socket_timeout=None))
         events = stack.enter_context(Client(sentinel))
         events("SUBSCRIBE", "+switch-master")
@@ -261,7 +265,7 @@ def test_sentinel_clients_move_to_a_live_router() -> None:
         assert sentinel.call("SENTINEL", "REPLICAS", name) == []
         assert len(sentinel.call("SENTINEL", "SENTINELS", name)) == 2
 
-        routers.pop(port).kill()
+        routers.pop(find_port()).kill()
         wait_until(lambda: find_port() in routers, "another router")
         assert events.read()[2].startswith(name.encode() + b" 127.0.0.1 ")  # type: ignore[index,union-attr]
         assert client.incr("a") == 2

@@ -1,4 +1,4 @@
-"""Where a stopping router ends its clients' connections. That depends on timing, which is exact here."""
+"""Where a stopping router ends its connections. That depends on timing, which is exact here."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ TIMEOUT_SECONDS: Final = 8
 async def start_router(cluster: TwoShards) -> tuple[Helper, Link]:
     """Return a new router, and a connection to it."""
     port = cluster.platform.port
-    lines = [f"cluster {cluster.first[0].host}:{port}", f"router-drain-timeout {TIMEOUT_SECONDS}000"]
+    lines = [
+        f"cluster {cluster.first[0].host}:{port}",
+        f"router-drain-timeout {TIMEOUT_SECONDS}000",
+    ]
     router = cluster.create("r", "router", lines)
     assert isinstance(router, Helper)
     router.start()

@@ -50,7 +50,13 @@ from sentrio.cluster.operator.deployment.node_pool import NodePool, pause_pollin
 from sentrio.cluster.operator.tool.forming import check_memory
 from sentrio.cluster.operator.up.formation import form, reshape
 from sentrio.cluster.operator.up.ports import claim_ports
-from sentrio.cluster.operator.up.processes import LOG_NAME, STOP_TIMEOUT_SECONDS, ManagedProcess, start, stop
+from sentrio.cluster.operator.up.processes import (
+    LOG_NAME,
+    STOP_TIMEOUT_SECONDS,
+    ManagedProcess,
+    start,
+    stop,
+)
 from sentrio.cluster.operator.up.readiness import (
     await_answers,
     await_archive,

@@ -243,6 +243,8 @@ class ClosingConnection:
         connection, now = self.connection, trio.current_time()
         if not self._linger_end:
             is_idle = self._session.now - self._session.active >= MIN_IDLE_MS
+            if self._is_answered:
+                connection.cork()  # or the client could send again before it sees the end
             self._hub.release_output(connection)
             if connection.closed or connection.unsent or not self._is_answered:
                 return

@@ -87,6 +87,7 @@ class Peers:
 
         async def tell(node: UpstreamNode) -> None:
             with contextlib.suppress(Unreachable):
+                await self._discovery.identify(node)
                 await self._discovery.find_probe(node).call_and_close(request)
 
         async with trio.open_nursery() as nursery:

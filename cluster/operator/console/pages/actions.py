@@ -40,8 +40,11 @@ from sentrio.node.client.codec import Reply, Word
 PROCESS_ACTIONS: Final = {
     "kill": ("Kill {}?", "It gets SIGKILL, as in a crash, and stays down until you start it."),
     "pause": ("Pause {}?", "It gets SIGSTOP, and hangs until you resume it."),
-    "restart": ("Restart {}?", "It gets SIGTERM, and is started again once it has exited. A router starts its successor "
-        "first, and refuses no connection."),
+    "restart": (
+        "Restart {}?",
+        "It gets SIGTERM, and is started again once it has exited. A router starts its successor "
+        "first, and refuses no connection.",
+    ),
 }
 
 
