@@ -61,8 +61,7 @@ def test_the_production_guide(site: Site) -> None:
 
 
 def test_a_running_host_is_replaced_and_a_dead_one_removed(site: Site) -> None:
-    for ip in ("10.0.0.4", "10.0.0.5"):
-        site.machines[ip].boot()
+    site.machines["10.0.0.4"].boot()
     site.run(
         "sentrio deploy 10.0.0.1 10.0.0.2 10.0.0.3 10.0.0.4 --memory 8gb --tls --yes "
         "--address 10.0.0.100 --install wheels; . sentrio-deployment/admin.env"
@@ -70,7 +69,13 @@ def test_a_running_host_is_replaced_and_a_dead_one_removed(site: Site) -> None:
     site.check(shards=4)
     with Writer(site, "key") as writer:
         load_bulk(site, writer)
-        site.run("sentrio deploy --replace 10.0.0.1 10.0.0.5 --install wheels --yes")
+        replace = "sentrio deploy --replace 10.0.0.1 10.0.0.5 --install wheels --yes"
+        assert "To continue, run the same command" in site.run(replace, 1)
+        site.machines["10.0.0.5"].boot()
+        # The command dies of the closed pipe when it has moved the first copy.
+        site.run(f"{replace} | sed '/becomes a replica/q'")
+        assert "10.0.0.1:7000" in site.run("sentrio cluster nodes")
+        site.run(replace)
         site.check(shards=4)
         assert_forgotten(site, "10.0.0.1")
         kill_a_master(site, writer)
