@@ -67,7 +67,7 @@ class Counter(Background):
                 target = client if self.count % 3 == 0 else client.pipeline(self.count % 3 == 1)
                 replies = [target.incr(key) for key in self._keys]
                 if target is not client:
-                    replies = target.execute()  # type: ignore[attr-defined]
+                    replies = target.execute()
                 assert replies == [self.count + 1] * 2, (self.count, replies)
                 self.count += 1
 

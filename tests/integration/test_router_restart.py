@@ -22,7 +22,7 @@ from sentrio.node.system.parent import is_running
 from sentrio.testing import Cluster, RouterProcess, free_port, scale_timeout, wait_until
 from tests.background import Background
 from tests.router_restarts import NO_DEADLINE, Counter, RestartableRouter, drain
-from tests.wire import NULL_ARRAY, OK, PONG, QUEUED, Client, client_id, encode
+from tests.wire import NULL_ARRAY, OK, PONG, QUEUED, Client, Reply, client_id, encode
 
 MOVE = "return redis.call('INCR', KEYS[1]) + redis.call('INCR', KEYS[2])"
 
@@ -55,7 +55,7 @@ def test_a_stopping_router_answers_what_it_has_forwarded(cluster: Cluster) -> No
         [["MULTI"], ["INCR", "{a}2"], ["INCR", "{b}2"], ["EXEC"]],
         [["EVAL", MOVE, "2", "{a}3", "{b}3"]],
     ]
-    expected = [[1, 1, 2], [OK, QUEUED, QUEUED, [1, 1]], [2]]
+    expected: list[list[Reply]] = [[1, 1, 2], [OK, QUEUED, QUEUED, [1, 1]], [2]]
     with (
         RouterProcess(cluster.nodes, *NO_DEADLINE, "--metrics-port", str(port)) as router,
         ExitStack() as stack,

@@ -42,8 +42,7 @@ PROCESS_ACTIONS: Final = {
     "pause": ("Pause {}?", "It gets SIGSTOP, and hangs until you resume it."),
     "restart": (
         "Restart {}?",
-        "It gets SIGTERM, and is started again once it has exited. A router starts its successor "
-        "first, and refuses no connection.",
+        "It gets SIGTERM, and is started again once it has exited. A router restarts in place.",
     ),
 }
 
