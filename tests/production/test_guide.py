@@ -6,6 +6,7 @@ Each section is one function. After each that changes the deployment, a master i
 from __future__ import annotations
 
 import json
+import shutil
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing
@@ -16,6 +17,7 @@ import pytest
 
 from sentrio.testing import wait_until
 from tests.conftest import require_program
+from tests.modules import EXAMPLES
 from tests.production.machines import find_obstacle
 from tests.production.site import LIMIT_SECONDS, Site, Writer, open_site, read_writes
 from tests.production.wheels import write_wheels
@@ -41,7 +43,7 @@ def test_the_production_guide(site: Site) -> None:
     site.follow("Connect your applications")
     with Writer(site, "old") as writer:
         load_bulk(site, writer)
-        for step in (replace_a_lost_host, fail_to_upgrade, upgrade, roll_back):
+        for step in (replace_a_lost_host, fail_to_upgrade, upgrade, load_a_module, roll_back):
             step(site, writer)
             kill_a_master(site, writer)
         site.follow("Spread the masters")
@@ -180,11 +182,21 @@ def upgrade(site: Site, _: Writer) -> None:
     assert read_versions(site) == ["sentrio-2"] * 3
 
 
+def load_a_module(site: Site, _: Writer) -> None:
+    shutil.copytree(EXAMPLES, site.checkout / "examples/modules")
+    site.follow("Load modules")
+    site.check(shards=3)
+    with closing(site.connect()) as client:
+        assert client.execute_command("TALLY.TOP", "missing") in ([], {})
+        client.config_rewrite()
+
+
 def roll_back(site: Site, _: Writer) -> None:
     before = read_run_ids(site)
     site.follow("Roll back")
     assert len(read_run_ids(site) - before) == 3
-    assert read_versions(site) == ["sentrio-2", "sentrio-1", "sentrio-2"]
+    assert "none on 10.0.0.2:" in site.run("sentrio cluster check")
+    site.run("sentrio deploy --install new-wheels --yes")
 
 
 def start_over(site: Site, saved: list[str]) -> None:

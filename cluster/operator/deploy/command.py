@@ -27,6 +27,7 @@ from sentrio.cluster.operator.deploy.folder import (
     read_plan,
     write_folder,
 )
+from sentrio.cluster.operator.deploy.modules import add_modules, check_module
 from sentrio.cluster.operator.deploy.plan import (
     ROUTER_PORT,
     DeploymentPlan,
@@ -118,6 +119,7 @@ class DeployRequest:
     archive: str | None
     address: str | None
     source: Path | None
+    modules: Sequence[Path]
     add: bool
     replaced: Sequence[tuple[str, tuple[str, str]]]
     removed: Sequence[str]
@@ -218,6 +220,14 @@ class DeployRequest:
     help="Write the folders, and install them on all hosts with ssh and sudo. SOURCE is a folder "
     "of wheels, a wheel or a checkout. Hosts with another version are upgraded, one at a time.",
 )
+@click.option(
+    "--module",
+    "modules",
+    type=ParsedType("path", check_module),
+    multiple=True,
+    help="Load this Python file or package on all nodes and routers, in place of an earlier one "
+    "with its name. It takes effect with the next installation. Can be repeated.",
+)
 @click.option("--add", is_flag=True, help="Add the hosts to the deployment in the folder.")
 @click.option(
     "--replace",
@@ -256,12 +266,18 @@ def deploy(context: click.Context, /, **options: Any) -> None:
     def work() -> int:
         plan, hosts = make_plan(request)
         check_address(plan)
+        if request.modules and plan.image:
+            raise click.UsageError(
+                "--module needs systemd units. With --compose, put the module into the image, and "
+                "add `loadmodule` to the config files."
+            )
         display = Display(yes=request.yes, dry_run=request.dry_run)
         if request.connects:
             run_command(partial(roll_out, request, plan, display), display)
         elif request.dry_run:
             show_plan(request, plan, display, "Would write")
         else:
+            add_modules(request.folder, request.modules)
             write_folder(request.folder, plan, hosts)
             show_plan(request, plan, display, "Wrote")
             show_commands(request, hosts, display)
@@ -390,10 +406,13 @@ async def roll_out(request: DeployRequest, plan: DeploymentPlan, display: Displa
     new = [_find_host(plan, name) for _, (name, _) in request.replaced]
     rollout = Rollout(request.folder, plan, request.source, leaving, display)
     show_plan(request, plan, display, "The plan for")
+    for path in request.modules:
+        display.say(f"All nodes and routers will load {path}")
     await rollout.check(new)
     if not request.dry_run:
         display.confirm("Change the hosts?")
         display.yes = True
+        add_modules(request.folder, request.modules)
         write_folder(request.folder, plan, plan.hosts)
         await rollout.run()
         display.step(f"\nFor `sentrio status`, `top` and `cluster`, run: {_format_login(request)}")

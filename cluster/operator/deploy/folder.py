@@ -5,6 +5,7 @@
 | `deployment.json` | the plan, from which hosts are added later |
 | `admin.env` | variables with which `sentrio` and `redis-cli` reach the cluster |
 | `ca.crt`, `ca.key` | with TLS: the certificate that clients trust, and the key that no host gets |
+| `modules` | the modules for all nodes and routers, if there are any |
 | `10.0.0.1` ... | everything for one host |
 """
 
@@ -22,6 +23,7 @@ from urllib.parse import quote
 from sentrio.cluster.operator.deploy.address import list_address_files
 from sentrio.cluster.operator.deploy.compose import format_compose_file
 from sentrio.cluster.operator.deploy.installer import format_installer
+from sentrio.cluster.operator.deploy.modules import copy_to_host
 from sentrio.cluster.operator.deploy.plan import FIRST_NODE_PORT, DeploymentPlan, Host
 from sentrio.cluster.operator.deploy.services import (
     format_archiver_environment,
@@ -77,6 +79,8 @@ def write_folder(folder: Path, plan: DeploymentPlan, hosts: Sequence[Host]) -> N
     # Last, so that a run that fails can be repeated.
     files[PLAN_NAME] = (json.dumps(asdict(plan), indent=2) + "\n").encode()
     _write_files(folder, files)
+    for host in hosts:
+        copy_to_host(folder, host.name)
 
 
 def format_url(folder: Path, plan: DeploymentPlan, address: Address, login: str = "") -> str:

@@ -120,7 +120,10 @@ build() {
         "$1/bin/pip" install -q --no-index --find-links "$source" 'sentrio[search]'
     else
         "$1/bin/pip" install -q "${source}[search]"
-    fi && "$1/bin/sentrio" --version
+    fi && "$1/bin/sentrio" --version || return
+    [ -d modules ] || return 0
+    cp -R modules "$1" && chmod -R a+rX "$1/modules" &&
+        ls modules | sed 's|^|loadmodule @releases/current/modules/|' >"$1/modules.conf"
 }
 
 # Run a command of a release against the cluster: operate RELEASE WORD...
@@ -131,6 +134,10 @@ operate() (
 )
 
 choose() {
+    # CONFIG REWRITE has listed the modules of the former release, which the new one may lack.
+    for path in @configs; do
+        [ ! -e "$path" ] || sed -i '\|^loadmodule "*@releases/current/|d' "$path"
+    done
     ln -sfn "$1" @releases/current
     ln -sf @releases/current/bin/sentrio /usr/local/bin/sentrio
 }
@@ -218,13 +225,14 @@ owner=@owner
 """
 BUILD: Final = r"""
 # Each release has a folder of its own, so that running servers never see their code change. It is
-# named after the source's content, so that installing the same source again restarts nothing.
+# named after its source and modules, so that installing the same ones again restarts nothing.
 current=$(readlink @releases/current || true)
 release=$current
 if [ "$mode" = rollback ]; then
     release=$(readlink @releases/previous) || fail "This host has not been upgraded yet."
 elif [ -n "$source" ]; then
     digest=$(find "$source" -name .git -prune -o -type f -exec sha256sum {} + | cut -c 1-64 | sort)
+    [ ! -d modules ] || digest=$digest$(find modules -type f -exec sha256sum {} + | sort)
     release=@releases/$(echo "$digest" | sha256sum | cut -c 1-12)
     if [ ! -e "$release/complete" ]; then
         echo "Installing $source into $release"

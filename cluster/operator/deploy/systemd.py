@@ -105,6 +105,9 @@ def _format_unit(service: Service, services: Sequence[Service]) -> str:
     command = [f"{RELEASES}/current/bin/sentrio", *service.arguments]
     if service.config:
         command += ["--supervised", "systemd"]
+    if service.kind in ("node", "router"):
+        # A pattern may match nothing, as in a release without modules.
+        command += ["--include", f"{RELEASES}/current/modules*.conf"]
     lines = [
         "[Unit]",
         f"Description={service.description}",

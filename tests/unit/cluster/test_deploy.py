@@ -258,6 +258,21 @@ def test_compose_runs_what_systemd_runs(tmp_path: Path) -> None:
             assert path.startswith(tuple(mounted))
 
 
+def test_each_host_gets_exactly_the_modules_of_the_deployment(tmp_path: Path) -> None:
+    folder, module = tmp_path / "deployment", tmp_path / "shop.py"
+    module.write_text("# one")
+    assert run(folder, *HOSTS, "--module", str(module)).exit_code == 0
+    module.write_text("# two")
+    assert run(folder, "--overwrite").exit_code == 0
+    assert read_all(folder / HOSTS[1] / "modules") == {"shop.py": b"# one"}
+    assert run(folder, "--overwrite", "--module", str(module)).exit_code == 0
+    assert read_all(folder / HOSTS[1] / "modules") == {"shop.py": b"# two"}
+    (folder / "modules/shop.py").unlink()
+    assert run(folder, "--overwrite").exit_code == 0
+    assert read_all(folder / HOSTS[1] / "modules") == {}
+    assert "neither a Python file" in run(folder, "--overwrite", "--module", str(tmp_path)).output
+
+
 def test_an_archiver_is_added_to_the_first_host(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
