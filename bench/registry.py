@@ -32,6 +32,7 @@ MODULES: Final = PUBLISHED | {
     "idle": "bench.idle",
     "introspection": "bench.introspection",
     "json": "bench.documents",
+    "migrate": "bench.migration",
     "module-api": "bench.module_api",
     "queues": "bench.queues.comparison",
     "replication": "bench.replication",

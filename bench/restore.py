@@ -1,16 +1,15 @@
-"""Restoring a backup, beside `import` from a temporary server and beside `redis-cli --pipe`."""
+"""Restoring a backup, beside `redis-cli --pipe`."""
 
 from __future__ import annotations
 
 import json
 import resource
-import shutil
 import statistics
 import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import IO, Final, NamedTuple
@@ -81,22 +80,6 @@ class _Dataset:
             work = partial(self._restore, cluster, self._backup)
             return self._measure(work, cluster.masters, cluster.members)
 
-    def import_files(self) -> Cost:
-        """Load each file into a temporary server, and run `sentrio cluster import` from there."""
-        temporary: list[ServerProcess] = []
-
-        def work() -> None:
-            for path in sorted(self._backup.glob("*.rdb")):
-                server = ServerProcess(self._servers.ours, *NO_SNAPSHOTS)
-                shutil.copy(path, server.folder / "dump.rdb")
-                temporary.append(stack.enter_context(server))
-                words = ["import", cluster[0].endpoint, "--from", server.endpoint]
-                _run([*SENTRIO, "cluster", *words, "--copy", "--yes"])
-
-        with self._start_cluster() as cluster, ExitStack() as stack:
-            cost = self._measure(work, cluster.nodes, cluster.nodes)
-            return Cost(cost.elapsed, cost.processor + processor_seconds(temporary))
-
     def pipe(self) -> Cost:
         """Run `redis-cli --pipe` into one Redis server."""
         with ServerProcess(self._servers.redis, *NO_SNAPSHOTS) as redis:
@@ -149,10 +132,8 @@ def run(servers: Servers, keys: int, rounds: int) -> Iterator[Table]:
     the start of the tool and its verification of the backup. Unless a row says otherwise, the
     servers have neither replicas nor persistence.
 
-    `redis-cli --pipe` writes the same keys into one Redis server from a file of commands. The other
-    baseline loads each RDB file into a temporary server, and runs `sentrio cluster import` from
-    there; it is slow, and runs only once. All other figures are medians. Processor time is that of
-    the tools and the servers together.
+    `redis-cli --pipe` writes the same keys into one Redis server from a file of commands. All
+    figures are medians. Processor time is that of the tools and the servers together.
     """
     with tempfile.TemporaryDirectory() as one, tempfile.TemporaryDirectory() as other:
         report_progress("taking the backups")
@@ -161,8 +142,6 @@ def run(servers: Servers, keys: int, rounds: int) -> Iterator[Table]:
         report_progress("restoring")
         ways = (strings.restore, strings.pipe, strings.restore_durably, mixed.restore, mixed.pipe)
         found = run_rounds(lambda way: way(), ways, rounds)
-        report_progress("importing")
-        imported = strings.import_files()
     ours, piped, durable, our_mixed, piped_mixed = map(_summarize, found)
     tool = "sentrio cluster restore"
     rows = [
@@ -171,8 +150,6 @@ def run(servers: Servers, keys: int, rounds: int) -> Iterator[Table]:
         *_compare("strings, with synchronous replicas and AOF in Sentrio", durable, piped),
     ]
     yield Table("Restoring, and mass insertion into Redis", rows, tool, "redis-cli --pipe")
-    rows = _compare("strings", ours, imported, max_ratio(0.1))
-    yield Table("Restoring, and importing", rows, tool, "sentrio cluster import")
     rows = [
         Measurement("time", "s", strings.saving["seconds"]),
         Measurement("pause of writes", "ms", 1000 * strings.saving["paused_seconds"]),

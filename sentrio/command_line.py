@@ -25,6 +25,7 @@ SYNONYMS: Final = {
     "top": ("watch", "monitor", "stats"),
     "cli": ("client", "shell", "repl", "connect", "redis-cli", "ping", "get", "set"),
     "console": ("ui", "web", "dashboard"),
+    "migrate": ("import", "copy", "sync"),
     "node": ("server", "serve", "redis-server"),
     "router": ("proxy",),
     "cluster check": ("check",),
@@ -93,6 +94,11 @@ class _Programs(CliGroup):
             "sentrio.cluster.operator.up.command",
             "down",
             "Stop the cluster that `sentrio up` runs, in the background or in a terminal.",
+        ),
+        "migrate": (
+            "sentrio.cluster.operator.tool.migration.command",
+            "migrate",
+            "Move the data of a running Redis or Valkey deployment here, and cut over.",
         ),
         "status": (
             "sentrio.cluster.operator.top.command",

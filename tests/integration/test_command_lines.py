@@ -55,7 +55,22 @@ STAGES: Final = {
     # The tutorial restarts and resizes one cluster, which the function would replace each time.
     "Open the shop": "unset -f sentrio",
     "Shell completion": "mkdir -p ~/.config/fish",
+    "sentrio migrate": """
+        start_redis 127.0.0.1 6379
+        redis-cli SET greeting hello
+        PROGRAM="sentrio node" start_cluster 1 127.0.0.1:7000""",
+    "Check what can be carried over": """
+        name_hosts 10.3.0.1 old-redis
+        name_hosts 10.3.0.2 new-sentrio
+        start_redis 10.3.0.1 6379 --requirepass old-secret
+        redis-cli -h old-redis -a old-secret SET greeting hello
+        PROGRAM="sentrio node" start_redis 10.3.0.2 6379 --requirepass new-secret
+        printf '#!/bin/sh\\n' >move-clients.sh
+        chmod +x move-clients.sh""",
     "A single server, or a master with replicas": """
+        redis-cli -h new-sentrio -a new-secret GET greeting | grep hello || return
+        end_servers
+        unset SENTRIO_AUTH
         # Each of the two machines reaches the other one from its own address.
         ip route add local 10.0.0.1 dev lo src 10.0.0.2
         ip route add local 10.0.0.2 dev lo src 10.0.0.1
@@ -134,9 +149,7 @@ STAGES: Final = {
     "sentrio cluster create": """
         for place in 127.0.0.1:700{0,1,2,3,4,5,6,7,8} 10.0.0.{1,2,3}:7000; do
             PROGRAM="sentrio node" start_redis ${place%:*} ${place#*:} --cluster-enabled yes
-        done
-        start_redis 127.0.0.1 6379
-        redis-cli SET greeting hello""",
+        done""",
     "sentrio cluster check": """
         printf '%s\\n' 'port 27000' 'sentinel monitor-cluster shop 127.0.0.1 7000 1' >sentinel.conf
         sentrio sentinel sentinel.conf

@@ -90,19 +90,3 @@ def test_a_replica_that_cannot_load_the_data_is_not_promoted(cluster: Cluster) -
         result = CliRunner().invoke(tool, words)
         assert result.exit_code
         assert f"{new.id[:8]}) is not connected to its master" in " ".join(result.output.split())
-
-
-def test_keys_of_unknown_types_are_named_before_an_import() -> None:
-    with (
-        ServerProcess(require_newest()) as source,
-        Client(source) as client,
-        make_cluster([OURS], None) as ours,
-    ):
-        (target,) = ours.form(1).nodes
-        assert client("SET", "string", "x") == OK
-        client("ARSET", "array", 0, "x")
-        words = ["import", f"127.0.0.1:{target.port}", "--from", f"127.0.0.1:{source.port}"]
-        result = CliRunner().invoke(tool, [*words, "--yes"])
-        assert result.exit_code == EXIT_REFUSED, result.output
-        assert "'array' (array)" in " ".join(result.output.split())
-        assert (client("DBSIZE"), call(target, "DBSIZE")) == (2, 0)

@@ -173,18 +173,13 @@ def test_config_set_does_not_pretend_to_configure_the_router(client: Client) -> 
     assert client("CONFIG", "GET", "maxmemory-samples") == [b"maxmemory-samples", b"5"]
 
 
-def test_import_backup_and_top_know_other_databases(
-    cluster: Cluster, client: Client, node: ServerProcess, tmp_path: Path
+def test_backup_and_top_know_other_databases(
+    cluster: Cluster, client: Client, tmp_path: Path
 ) -> None:
-    with Client(node) as source:
-        assert source("SELECT", 9) == source("MSET", "a", "imported", "b", 2) == OK
+    assert client("SELECT", 9) == client("MSET", "a", "ninth", "b", 2) == OK
     entry = cluster[0].endpoint
-    outcome = run_tool("import", entry, "--from", node.endpoint, "--yes")
-    assert outcome.code == 0, outcome
-    assert client("SELECT", 9) == OK
-    assert client("MGET", "a", "b") == [b"imported", b"2"]
     assert run_tool("backup", entry, str(tmp_path)).code == 0
-    assert any(b"imported" in path.read_bytes() for path in tmp_path.glob("*.rdb"))
+    assert any(b"ninth" in path.read_bytes() for path in tmp_path.glob("*.rdb"))
     assert sum(each["keys"] for each in read_json(entry)["nodes"] if each["role"] == "master") == 2
 
 

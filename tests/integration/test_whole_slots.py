@@ -265,25 +265,6 @@ def test_refused_slots_move_key_by_key(kind: str, movers: list[ClusterNode]) -> 
     assert contents(kind, movers) == data
 
 
-def test_import_of_several_databases(
-    kind: str, masters: list[ClusterNode], start_oracle: StartServer
-) -> None:
-    source = start_oracle()
-    data = {(database, b"%d" % n): b"%d" % database for database in (0, 3) for n in range(40)}
-    with Client(source) as client:
-        for (database, key), value in data.items():
-            client("SELECT", database)
-            client("SET", key, value)
-        outcome = run_tool(
-            "import", masters[0].endpoint, "--from", f"127.0.0.1:{source.port}", "--yes"
-        )
-        assert outcome.code == 0, outcome
-        assert client("DBSIZE") == (0 if 3 in DATABASES[kind] else 40)
-    there = {name: value for name, value in data.items() if name[0] in DATABASES[kind]}
-    assert contents(kind, masters) == there
-    assert ("40 keys stay" in outcome.stdout) == (3 not in DATABASES[kind])
-
-
 def test_rebalance_by_load(kind: str, masters: list[ClusterNode]) -> None:
     source = masters[0]
     slots = sorted(source.view().own.slot_set)[:6]

@@ -17,7 +17,6 @@ from sentrio.cluster.operator.cli.options import (
     EntryCommand,
     common_options,
     make_context_settings,
-    take_network,
 )
 from sentrio.cluster.operator.tool.archive import (
     DEFAULT_FOLLOW_TIMEOUT_SECONDS,
@@ -605,72 +604,6 @@ def call(
     only = "masters" if only_masters else "replicas" if only_replicas else ""
     runner = start_run(options, entry)
     runner(lambda: inspection.call_all(runner.pool, words, only, runner.display))
-
-
-@cluster.command(
-    "import",
-    exit_codes=EXIT_CODES,
-    examples={
-        "sentrio cluster import 7000 --from 6379": "Move all keys of the server on port 6379.",
-        "sentrio cluster import 7000 --from 6379 --copy": "Copy the keys instead.",
-    },
-)
-@click.argument("entry", type=ADDRESS)
-@click.option(
-    "--from",
-    "source",
-    type=ADDRESS,
-    metavar="HOST:PORT",
-    required=True,
-    help="The server to import from.",
-)
-@click.option("--from-user", default="", help="The user on that server.")
-@click.option(
-    "--from-password",
-    default="",
-    envvar="SENTRIO_FROM_AUTH",
-    help="The password on that server. It is safer to set SENTRIO_FROM_AUTH.",
-)
-@click.option("--from-askpass", is_flag=True, help="Ask for the password on that server.")
-@click.option("--copy", is_flag=True, help="Copy the keys instead of moving them.")
-@click.option("--replace", is_flag=True, help="Overwrite keys and libraries that the cluster has.")
-@migration_options
-@confirmation_options
-@common_options
-def import_(
-    entry: Address | None,
-    source: Address,
-    from_user: str,
-    from_password: str,
-    from_askpass: bool,
-    copy: bool,
-    replace: bool,
-    **options: Any,
-) -> None:
-    """Import the keys and functions of a server without cluster mode."""
-    from sentrio.cluster.operator.cli.entry import adopt_url
-    from sentrio.cluster.operator.tool import importing
-    from sentrio.node.client.login import Credentials
-    from sentrio.node.client.url import ServerUrl
-
-    moves = take_move_options(options, REPORT)
-    access = {**options, "user": from_user, "password": from_password}
-    adopt_url(source, access)
-    runner = start_run(options, entry)
-    place = runner.place(source)
-    network = take_network(access) if isinstance(source, ServerUrl) else runner.network
-
-    async def work() -> dict[str, Any]:
-        credentials = Credentials(access["user"], access["password"])
-        if from_askpass:
-            question, variable = "Password of the source", "SENTRIO_FROM_AUTH"
-            user = credentials.user
-            credentials = await runner.ask_password(question, user, network, place, variable)
-        return await importing.import_keys(
-            runner.pool, network, place, credentials, copy, replace, moves, runner.display
-        )
-
-    runner(work)
 
 
 @cluster.command(

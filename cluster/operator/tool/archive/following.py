@@ -1,4 +1,7 @@
-"""Copies a track from a master by PSYNC, without counting as one of its replicas."""
+"""Copies a track from a master by PSYNC, without counting as one of its replicas.
+
+`sentrio migrate` shares :func:`find_resumption` and :class:`StreamReceiver`.
+"""
 
 from __future__ import annotations
 
@@ -16,25 +19,65 @@ from sentrio.cluster.operator.tool.archive.spool import Spool, has_room
 from sentrio.cluster.operator.tool.backup.attempts import Unavailable
 from sentrio.cluster.operator.tool.backup.servers import Master
 from sentrio.cluster.operator.tool.backup.snapshot import MAX_SILENCE_SECONDS, Snapshot
+from sentrio.node.client.codec import Request
+from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.info import parse_info
 
 PULL_INTERVAL_SECONDS: Final = 0.1
 GREETING: Final = ("REPLCONF", "archiver", 1, "capa", "eof", "capa", "psync2")
 
 
-def find_resumption(track: Track, info: Mapping[str, str]) -> int | None:
-    """Return the offset from which the master with this INFO continues a track, or None.
+def find_resumption(history: str, first: int, last: int, info: Mapping[str, str]) -> int | None:
+    """Return the offset from which the master with this INFO continues a history, or None.
 
-    After a failover, that is before any writes that the new master does not have.
+    The offset is the highest one from ``first`` to ``last``. After a failover, it is before any
+    writes that the new master does not have.
     """
-    if track.history == info["master_replid"]:
-        offset = track.end
-    elif track.history == info["master_replid2"]:
-        offset = min(track.end, int(info["second_repl_offset"]) - 1)
+    if history == info["master_replid"]:
+        offset = last
+    elif history == info["master_replid2"]:
+        offset = min(last, int(info["second_repl_offset"]) - 1)
     else:
         return None
     backlog_start = int(info["repl_backlog_first_byte_offset"]) - 1
-    return offset if offset >= max(track.marked, backlog_start) else None
+    return offset if offset >= max(first, backlog_start) else None
+
+
+class StreamReceiver:
+    """Receives a stream, and meanwhile sends a heartbeat at intervals.
+
+    A Sentrio master sends its stream to an archiver only in answer to a heartbeat.
+    """
+
+    def __init__(self) -> None:
+        self._is_wanted = trio.Event()
+
+    def pull(self) -> None:
+        """Send the next heartbeat at once."""
+        self._is_wanted.set()
+
+    async def run(
+        self,
+        connection: AsyncConnection,
+        data: bytes,
+        on_data: Callable[[bytes], None],
+        make_heartbeat: Callable[[], Request],
+    ) -> None:
+        """Pass on ``data``, and then all that arrives. Ends only by raising Unreachable."""
+
+        async def send_heartbeats() -> None:
+            while True:
+                self._is_wanted = trio.Event()
+                await connection.send(*make_heartbeat())
+                with trio.move_on_after(PULL_INTERVAL_SECONDS):
+                    await self._is_wanted.wait()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(send_heartbeats)
+            while True:
+                if data:
+                    on_data(data)
+                data = await connection.receive(MAX_SILENCE_SECONDS)
 
 
 class Follower:
@@ -63,7 +106,7 @@ class Follower:
         self._has_turn = False
         self._needs_snapshot = False
         self._is_streaming = False
-        self._is_wanted = trio.Event()  # more of the stream is needed at once
+        self._receiver = StreamReceiver()
         self._has_changed = trio.Event()  # more has arrived, or the connection has ended
 
     @property
@@ -94,7 +137,7 @@ class Follower:
         while track := self.usable_track:
             if track.end >= offset:
                 return
-            self._is_wanted.set()
+            self._receiver.pull()
             self._has_changed = trio.Event()
             await self._has_changed.wait()
         raise Unavailable(f"The stream of {self.master.name} has ended")
@@ -110,7 +153,8 @@ class Follower:
         for track in list_unfollowed():
             # A replica that has left its shard also descends from the shard's history.
             is_heir = self.master.slots or track.history == info["master_replid"]
-            if is_heir and (resumption := find_resumption(track, info)) is not None:
+            resumption = find_resumption(track.history, track.marked, track.end, info)
+            if is_heir and resumption is not None:
                 self.track, history, offset = track, track.history, resumption
         if self.track is None:
             await self._turn.acquire()
@@ -157,19 +201,11 @@ class Follower:
             self._turn.release()
 
     async def _stream(self, track: Track) -> None:
-        self._is_streaming = True
-        data = self._snapshot.rest
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._pull, track)
-            while True:
-                if data:
-                    self._spool.append(track, data)
-                    self._has_changed.set()
-                data = await self._connection.receive(MAX_SILENCE_SECONDS)
+        def append(data: bytes) -> None:
+            self._spool.append(track, data)
+            self._has_changed.set()
 
-    async def _pull(self, track: Track) -> None:
-        while True:
-            self._is_wanted = trio.Event()
-            await self._connection.send("REPLCONF", "ACK", track.end)
-            with trio.move_on_after(PULL_INTERVAL_SECONDS):
-                await self._is_wanted.wait()
+        self._is_streaming = True
+        await self._receiver.run(
+            self._connection, self._snapshot.rest, append, lambda: ("REPLCONF", "ACK", track.end)
+        )

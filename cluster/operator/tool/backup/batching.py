@@ -122,19 +122,27 @@ class Batch:
 
     writes       those of all keys but the large ones. Each may be repeated, in any order
     large        the records for :func:`split_large_key`
+    names        the names of all its keys
     persistent   how many of the keys cannot expire
     end          the number of the file's records up to the end of this batch
+
+    ``has_expiring_elements`` says whether any of the keys is a hash with fields that expire.
     """
 
-    __slots__ = ("database", "writes", "large", "keys", "persistent", "end")
+    __slots__ = (
+        *("database", "writes", "large", "names", "keys", "persistent", "end"),
+        "has_expiring_elements",
+    )
 
     def __init__(self, database: int) -> None:
         self.database = database
         self.writes: list[Write] = []
         self.large: list[Record] = []
+        self.names: list[bytes] = []
         self.keys = 0
         self.persistent = 0
         self.end = 0
+        self.has_expiring_elements = False
 
 
 class _SlotBuffer:
@@ -196,9 +204,11 @@ class BatchBuilder:
         batch = self._batch
         value = record.value
         batch.keys += 1
-        if record.deadline is None:
-            if not isinstance(value, Collection) or not value.has_expiring_elements():
-                batch.persistent += 1
+        batch.names.append(record.key)
+        if isinstance(value, Collection) and value.has_expiring_elements():
+            batch.has_expiring_elements = True
+        elif record.deadline is None:
+            batch.persistent += 1
         if isinstance(value, Collection) and value.memory > MAX_RESTORE_BYTES:
             batch.large.append(record)
             self._size += value.memory

@@ -1,10 +1,11 @@
-"""Sends a restore's writes to the masters that own their slots, whichever these are by then."""
+"""Sends the writes of a restore or a migration to the masters that currently own their slots."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Final, TypeVar
+from weakref import WeakKeyDictionary
 
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
 from sentrio.cluster.operator.deployment.errors import Failed
@@ -14,6 +15,8 @@ from sentrio.cluster.operator.tool.backup.servers import Master, Servers
 from sentrio.cluster.operator.tool.backup.verification import TYPES
 from sentrio.cluster.operator.tool.mover import format_key
 from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply, Request
+from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.protocol.resp import take_requests
 from sentrio.node.protocol.slots import iterate_slots, key_slot
@@ -49,6 +52,9 @@ class Loader:
         self._display = display
         self._owners: dict[int, Address] = {}  # by slot
         self._is_current = False  # `masters` and `_owners` have worked since they were found
+        # For each connection, the request that closes it on the server's side.
+        self._fences: WeakKeyDictionary[AsyncConnection, Request] = WeakKeyDictionary()
+        self._due_fences: dict[Address, list[Request]] = {}  # of the connections that have failed
 
     async def run(self, attempt: Callable[[], Awaitable[T]]) -> T:
         """Call ``attempt`` until it succeeds. After a failure, find the masters again."""
@@ -75,7 +81,7 @@ class Loader:
                 raise WritesLost(f"{master.name} has become a master or restarted")
         self.histories = {master.history for master in self.masters}
 
-    async def send(self, batch: Batch, meter: ProgressMeter) -> None:
+    async def send(self, batch: Batch, meter: ProgressMeter | None = None) -> None:
         """Return when the masters have acknowledged all keys of a batch."""
         pending = dict.fromkeys(batch.writes)
 
@@ -85,30 +91,53 @@ class Loader:
                 await self._send_window(address, batch.database, window)
                 for write in window:
                     del pending[write]
-                meter.add(keys=sum(write.keys for write in window))
+                if meter:
+                    meter.add(keys=sum(write.keys for write in window))
 
         async def send_pending() -> None:
             shares: dict[Address, list[Write]] = {}
             for write in pending:
-                shares.setdefault(self._find_owner(write.slot), []).append(write)
+                shares.setdefault(self.find_owner(write.slot), []).append(write)
             await gather(send_share, shares.items())
 
         await self.run(send_pending)
         for record in batch.large:
             await self.run(partial(self._send_large_key, record))
-            meter.add(keys=1)
+            if meter:
+                meter.add(keys=1)
 
-    def _find_owner(self, slot: int) -> Address:
+    async def exchange(
+        self, address: Address, database: int, wire: bytes, count: int
+    ) -> list[Reply]:
+        """Send ``count`` encoded requests to a master, once. Raises Unreachable.
+
+        A server that has stalled may still hold the requests of an exchange that has timed out.
+        That connection is killed first, so that its requests cannot run after newer ones.
+        """
+        async with self._servers.pool.connected(address, database) as connection:
+            if due := self._due_fences.get(address):
+                await connection.pipeline(due)
+                self._due_fences.pop(address, None)
+            if connection not in self._fences:
+                self._fences[connection] = await _make_fence(connection)
+            try:
+                return await connection.exchange(wire, count, len(wire) / MIN_BYTES_PER_SECOND)
+            except BaseException:
+                self._due_fences.setdefault(address, []).append(self._fences.pop(connection))
+                raise
+
+    def find_owner(self, slot: int) -> Address:
+        """Return the master of a slot. Raises Unavailable."""
         if slot not in self._owners:
             raise Unavailable(f"The slot {slot} has no master")
         return self._owners[slot]
 
     async def _send_large_key(self, record: Record) -> None:
-        address = self._find_owner(key_slot(record.key))
+        address = self.find_owner(key_slot(record.key))
         for window in _split_windows(split_large_key(TYPES, record)):
             await self._send_window(address, record.db, window)
-        # A server that had stalled may still execute requests of an earlier attempt, after this one
-        # has begun. Only a list takes the same element twice.
+        # If the user lacks CLIENT KILL, a server that had stalled may still execute requests of an
+        # earlier attempt, after this one has begun. Only a list takes the same element twice.
         if TYPES.of(record.value).name == "list":
             async with self._servers.pool.connected(address, record.db) as connection:
                 if await connection.call("LLEN", record.key) > len(record.value):
@@ -118,9 +147,7 @@ class Loader:
         """Send writes to a master. Raises Unavailable and Unreachable if they must be repeated."""
         wire = b"".join([write.wire for write in window])
         count = sum(write.requests for write in window)
-        async with self._servers.pool.connected(address, database) as connection:
-            replies = await connection.exchange(wire, count, len(wire) / MIN_BYTES_PER_SECOND)
-        for index, reply in enumerate(replies):
+        for index, reply in enumerate(await self.exchange(address, database, wire, count)):
             if isinstance(reply, ErrorReply):
                 if is_transient(reply):
                     raise Unavailable(f"{address}: {reply.text}")
@@ -130,6 +157,15 @@ class Loader:
                     f"{address} refuses the key {format_key(_find_key(requests[index]))}: "
                     f"{reply.text.rstrip('.')}. Fix that, and run the command again to continue."
                 )
+
+
+async def _make_fence(connection: AsyncConnection) -> Request:
+    """Return a request that kills this connection and no other, even after a restart."""
+    (reply,) = await connection.pipeline([["CLIENT", "INFO"]])
+    if not isinstance(reply, bytes):
+        return ["PING"]
+    fields = dict(word.partition(b"=")[::2] for word in reply.split())
+    return ["CLIENT", "KILL", "ID", fields[b"id"], "ADDR", fields[b"addr"]]
 
 
 def _split_windows(writes: Iterable[Write]) -> Iterator[list[Write]]:

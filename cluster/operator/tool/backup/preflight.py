@@ -43,7 +43,7 @@ async def check_target(pool: NodePool, masters: Sequence[Master], contents: Cont
             )
 
     async def check(master: Master) -> None:
-        await _check_databases(pool, master, contents)
+        await check_databases(pool, master, max(contents.databases, default=0), "backup")
         await _check_types(pool, master, contents)
         await _check_module_types(pool, master, contents)
         await _check_string_size(pool, master, contents)
@@ -52,10 +52,9 @@ async def check_target(pool: NodePool, masters: Sequence[Master], contents: Cont
 
 
 async def find_conflicting_libraries(
-    pool: NodePool, masters: Sequence[Master], contents: Contents
+    pool: NodePool, masters: Sequence[Master], libraries: dict[bytes, bytes]
 ) -> list[str]:
-    """Return the names of the backup's function libraries that a master has with other code."""
-    libraries = contents.libraries
+    """Return which of these function libraries (code by name) a master has with other code."""
     names = set()
     for master in masters if libraries else ():
         async with pool.connected(master.address) as connection:
@@ -64,8 +63,8 @@ async def find_conflicting_libraries(
     return sorted(name.decode() for name in names)
 
 
-async def _check_databases(pool: NodePool, master: Master, contents: Contents) -> None:
-    last = max(contents.databases, default=0)
+async def check_databases(pool: NodePool, master: Master, last: int, origin: str) -> None:
+    """Raise Refused unless a master has the database ``last``, in which ``origin`` has keys."""
     if not last:
         return
     reply, _ = await pool.pipeline(master.address, [["SELECT", last], ["SELECT", 0]])
@@ -74,7 +73,7 @@ async def _check_databases(pool: NodePool, master: Master, contents: Contents) -
             raise reply
         directive = "cluster-databases" if master.member else "databases"
         raise Refused(
-            f"The backup has keys in database {last}, which {master.name} refuses: {reply.text}. "
+            f"The {origin} has keys in database {last}, which {master.name} refuses: {reply.text}. "
             f"The target needs `{directive} {last + 1}` or more."
         )
 
@@ -116,6 +115,6 @@ async def _check_string_size(pool: NodePool, master: Master, contents: Contents)
     (reply,) = await pool.pipeline(master.address, [["CONFIG", "GET", "proto-max-bulk-len"]])
     if isinstance(reply, list) and reply and int(reply[1]) < size:
         raise Refused(
-            f"The backup has a string of {size} bytes, and {master.name} accepts only "
+            f"A string has {size} bytes, and {master.name} accepts only "
             f"{int(reply[1])}. Raise its `proto-max-bulk-len`."
         )

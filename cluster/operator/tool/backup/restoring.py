@@ -67,7 +67,7 @@ async def restore(pool: NodePool, request: RestoreRequest, display: Display) -> 
     async def inspect() -> tuple[list[Master], list[str]]:
         masters = await servers.find_masters()
         await check_target(pool, masters, contents)
-        return masters, await find_conflicting_libraries(pool, masters, contents)
+        return masters, await find_conflicting_libraries(pool, masters, contents.libraries)
 
     masters, conflicts = await retry(inspect, request.stall_timeout, display)
     work = _Restore(servers, contents, request, display)

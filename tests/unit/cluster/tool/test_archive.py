@@ -110,7 +110,7 @@ def test_a_track_continues_only_with_all_that_was_marked(
     track = Track("t", 1, "old", start=0, end=90, marked=50, began=0, databases=1)
     info = {"master_replid": history, "master_replid2": previous, "second_repl_offset": str(branch)}
     info["repl_backlog_first_byte_offset"] = "61" if branch > 50 else "1"
-    assert find_resumption(track, info) == offset
+    assert find_resumption(track.history, track.marked, track.end, info) == offset
 
 
 def test_a_segment_has_no_gap_and_lists_the_tracks_of_its_marks() -> None:

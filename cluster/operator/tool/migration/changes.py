@@ -1,0 +1,124 @@
+"""Decides what each command of a replication stream means for the target. It does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple, TypeAlias
+
+from sentrio.cluster.operator.deployment.errors import Failed
+from sentrio.node.client.codec import Reply
+from sentrio.node.client.errors import ErrorReply
+
+Name: TypeAlias = tuple[int, bytes]
+"""A database and a key."""
+
+# The commands that change no key. Function libraries are compared instead of replayed.
+IGNORED: Final = frozenset(
+    b"MULTI EXEC PING REPLCONF PUBLISH SPUBLISH SCRIPT CLUSTER FUNCTION MODULE".split()
+)
+FIELD_EXPIRY: Final = frozenset(b"HPEXPIREAT HPERSIST HSETEX HGETEX".split())
+NO_SUCH_KEY: Final = -2  # also "no such field"
+EXPIRY_MARGIN_MS: Final = 1000
+"""A key that expires this soon may have expired on the target while its command ran."""
+
+
+class CopyAgain(Failed):
+    """The target cannot be brought up to date key by key. The text gives the reason."""
+
+
+class Change(NamedTuple):
+    """A change of one key. Without a ``command`` to replay, the key has to be fetched."""
+
+    database: int
+    key: bytes
+    command: list[bytes] | None = None
+
+
+def split_command(
+    database: int, argv: list[bytes], single_key: frozenset[bytes]
+) -> list[Change] | None:
+    """Return the changes that a command makes, or None if the source has to name its keys.
+
+    ``argv[0]`` is in upper case. ``single_key`` has the commands whose only key is their first
+    argument.
+
+    >>> [change.command for change in split_command(0, [b"DEL", b"a", b"b"], frozenset())]
+    [[b'UNLINK', b'a'], [b'UNLINK', b'b']]
+    """
+    name = argv[0]
+    if name in IGNORED or name.startswith((b"FT.", b"_FT.")):
+        return []
+    if name in (b"DEL", b"UNLINK"):
+        return [Change(database, key, [b"UNLINK", key]) for key in argv[1:]]
+    if name in (b"MSET", b"MSETNX"):
+        pairs = zip(argv[1::2], argv[2::2], strict=True)
+        return [Change(database, key, [b"SET", key, value]) for key, value in pairs]
+    if name == b"MOVE":
+        return [Change(database, argv[1]), Change(int(argv[2]), argv[1])]
+    if name == b"COPY":
+        numbers = [argv[at + 1] for at in range(3, len(argv)) if argv[at].upper() == b"DB"]
+        return [Change(int(numbers[-1]) if numbers else database, argv[2])]
+    if name in (b"LMOVE", b"RPOPLPUSH", b"SMOVE"):
+        return _split_move(database, argv)
+    if name == b"XGROUP":
+        return [Change(database, argv[2], argv)]
+    if name in single_key:
+        return [Change(database, argv[1], None if name.startswith(b"RESTORE") else argv)]
+    return None
+
+
+def _split_move(database: int, argv: list[bytes]) -> list[Change]:
+    """Split the move of one element, so that a long queue is not fetched for each of its jobs."""
+    name, origin, destination = argv[:3]
+    if name == b"SMOVE":
+        return [
+            Change(database, origin, [b"SREM", origin, argv[3]]),
+            Change(database, destination, [b"SADD", destination, argv[3]]),
+        ]
+    pop = b"LPOP" if name == b"LMOVE" and argv[3].upper() == b"LEFT" else b"RPOP"
+    # The stream does not say which element has moved.
+    return [Change(database, origin, [pop, origin]), Change(database, destination)]
+
+
+def list_written_keys(database: int, argv: list[bytes], keys: Reply) -> list[Change]:
+    """Return the changes of a command, given the reply to COMMAND GETKEYSANDFLAGS for it.
+
+    Raises CopyAgain for a command without keys, such as FLUSHALL and SWAPDB.
+    """
+    if isinstance(keys, ErrorReply) or not keys:
+        raise CopyAgain(f"The source has executed {argv[0].decode(errors='replace')}")
+    return [Change(database, key) for key, flags in keys if b"RO" not in flags]
+
+
+def is_absolute(command: list[bytes]) -> bool:
+    """Return whether a command has the same result whatever its key held before."""
+    if command[0] == b"SET":
+        return len(command) == 3 or (len(command) == 5 and command[3].upper() == b"PXAT")
+    return command[0] == b"UNLINK"
+
+
+def is_exact(
+    command: list[bytes], deadline: Reply, reply: Reply, now: int, fields_expire: bool
+) -> bool:
+    """Return whether a command that is not absolute had the same effect as on the source.
+
+    That is not so if the target had already expired the key or one of its fields. ``deadline`` is
+    the target's reply to PEXPIRETIME just before the command, and ``now`` the target's Unix time in
+    milliseconds after it. ``fields_expire`` says whether any hash may have fields that expire.
+    """
+    if isinstance(reply, ErrorReply) or not isinstance(deadline, int):
+        return False
+    if deadline == NO_SUCH_KEY or 0 <= deadline <= now + EXPIRY_MARGIN_MS:
+        return False
+    name = command[0]
+    if name in (b"HPEXPIREAT", b"HPERSIST"):
+        return NO_SUCH_KEY not in reply
+    if name == b"HSETEX":
+        return not _has_any(command[2:], (b"KEEPTTL", b"FNX", b"FXX", b"NX", b"XX"))
+    if name == b"HINCRBY" and fields_expire:
+        return bool(reply != int(command[3]))
+    return name != b"HGETEX"
+
+
+def _has_any(words: Sequence[bytes], options: Sequence[bytes]) -> bool:
+    return any(word.upper() in options for word in words)

@@ -1,0 +1,116 @@
+"""Records on disk which keys a migration has written, so that it never removes another one.
+
+A key enters the ledger before it is written. It stays there when the source deletes it, because a
+failover of the target may undo the deletion.
+"""
+
+from __future__ import annotations
+
+import marshal
+import sqlite3
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Final
+
+from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.tool.migration.changes import Name
+
+LIBRARIES: Final = -1
+"""The database under which the names of function libraries are recorded."""
+CHUNK_KEYS: Final = 50_000
+# Indexing each key would slow the copy down, so its keys are first appended in whole batches.
+SCHEMA: Final = """
+    PRAGMA locking_mode = EXCLUSIVE;
+    PRAGMA journal_mode = WAL;
+    PRAGMA synchronous = NORMAL;
+    CREATE TABLE IF NOT EXISTS targets (id TEXT PRIMARY KEY);
+    CREATE TABLE IF NOT EXISTS batches (db INTEGER, names BLOB);
+    CREATE TABLE IF NOT EXISTS names (db INTEGER, key BLOB, PRIMARY KEY (db, key)) WITHOUT ROWID;
+"""
+
+
+class Ledger:
+    """One file, which one process at a time can use. All methods raise sqlite3.Error.
+
+    The constructor raises Refused if another process has the file.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self._file = sqlite3.connect(path, timeout=0)
+        try:
+            self._file.executescript(SCHEMA)
+        except sqlite3.OperationalError as error:
+            self._file.close()
+            if error.sqlite_errorcode != sqlite3.SQLITE_BUSY:
+                raise
+            raise Refused(f"This migration is already running, and uses {path}.") from None
+
+    def bind(self, ids: set[str]) -> None:
+        """Record the IDs of the target. If it is another one than before, forget all keys."""
+        if ids.isdisjoint(row[0] for row in self._file.execute("SELECT id FROM targets")):
+            self.clear()
+        self.add_ids(ids)
+
+    def add_ids(self, ids: set[str]) -> None:
+        """Record further IDs of the same target, as after its failover."""
+        with self._file:
+            self._file.executemany("INSERT OR IGNORE INTO targets VALUES (?)", zip(ids))
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether nothing was written."""
+        query = "SELECT 1 FROM batches UNION ALL SELECT 1 FROM names LIMIT 1"
+        return self._file.execute(query).fetchone() is None
+
+    def append(self, database: int, keys: list[bytes]) -> None:
+        """Add keys quickly. :meth:`has` sees them only after :meth:`index`."""
+        chunks = (keys[at : at + CHUNK_KEYS] for at in range(0, len(keys), CHUNK_KEYS))
+        rows = ((database, marshal.dumps(chunk, 2)) for chunk in chunks)
+        with self._file:
+            self._file.executemany("INSERT INTO batches VALUES (?, ?)", rows)
+
+    def index(self) -> bool:
+        """Index some of the appended keys. Return False if none were left."""
+        row = self._file.execute("SELECT rowid, db, names FROM batches LIMIT 1").fetchone()
+        if row is None:
+            return False
+        with self._file:
+            insertion = f"INSERT OR IGNORE INTO names VALUES ({row[1]:d}, ?)"
+            self._file.executemany(insertion, zip(sorted(marshal.loads(row[2]))))
+            self._file.execute("DELETE FROM batches WHERE rowid = ?", row[:1])
+        return True
+
+    def has(self, name: Name) -> bool:
+        """Return whether the migration has written a key."""
+        query = "SELECT 1 FROM names WHERE db = ? AND key = ?"
+        return self._file.execute(query, name).fetchone() is not None
+
+    def add(self, names: Iterable[Name]) -> None:
+        """Add keys."""
+        with self._file:
+            self._file.executemany("INSERT OR IGNORE INTO names VALUES (?, ?)", names)
+
+    def list_libraries(self) -> list[bytes]:
+        """Return the names of the function libraries that the migration has loaded."""
+        rows = self._file.execute("SELECT key FROM names WHERE db = ?", [LIBRARIES])
+        return [row[0] for row in rows]
+
+    def read(self) -> Iterator[list[Name]]:
+        """Yield all keys, some at a time. A key may appear twice."""
+        for database, names in self._file.execute("SELECT db, names FROM batches"):
+            yield [(database, key) for key in marshal.loads(names)]
+        rows = self._file.execute("SELECT db, key FROM names WHERE db != ?", [LIBRARIES])
+        while chunk := rows.fetchmany(CHUNK_KEYS):
+            yield chunk
+
+    def clear(self, *, keep_libraries: bool = False) -> None:
+        """Forget all keys."""
+        with self._file:
+            self._file.execute("DELETE FROM batches")
+            self._file.execute(
+                "DELETE FROM names WHERE db != ? OR NOT ?", [LIBRARIES, keep_libraries]
+            )
+
+    def close(self) -> None:
+        """Close the file."""
+        self._file.close()

@@ -1,0 +1,363 @@
+"""The steps of `sentrio migrate`: plan, copy, follow, verify, and cut over."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import shutil
+import sqlite3
+import sys
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+
+from sentrio.cluster.operator.cli.display import Display, format_seconds
+from sentrio.cluster.operator.deployment.errors import Declined, Failed, Refused, find_failure
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.deployment.retries import Backoff
+from sentrio.cluster.operator.tool.backup.attempts import is_transient, retry
+from sentrio.cluster.operator.tool.backup.loader import WritesLost
+from sentrio.cluster.operator.tool.backup.preflight import find_conflicting_libraries
+from sentrio.cluster.operator.tool.backup.servers import Master, Servers
+from sentrio.cluster.operator.tool.migration import report
+from sentrio.cluster.operator.tool.migration.changes import CopyAgain
+from sentrio.cluster.operator.tool.migration.comparison import check_counts, compare
+from sentrio.cluster.operator.tool.migration.ledger import Ledger
+from sentrio.cluster.operator.tool.migration.mirror import SURVEY_INTERVAL_SECONDS, Mirror
+from sentrio.cluster.operator.tool.migration.pause import PauseBroken, SourcePause
+from sentrio.cluster.operator.tool.migration.source import Source
+from sentrio.cluster.operator.tool.migration.target import Target
+from sentrio.node.client.address import Address
+from sentrio.node.client.errors import ErrorReply, Unreachable
+
+LAG_INTERVAL_SECONDS: Final = 5.0
+CUTOVER_MARKER: Final = "cutover"
+"""The file that says that clients may have written to the target, so that nothing is removed."""
+
+
+@dataclass(frozen=True, slots=True)
+class MigrationRequest:
+    """The options of `sentrio migrate`. ``name`` tells it from others in the folder ``journal``."""
+
+    name: str
+    journal: Path
+    source_master: str
+    sentinel_password: str
+    replace: bool
+    scan: bool
+    follow: bool
+    verify_all: bool
+    cutover: bool
+    switch_command: str
+    max_pause: float
+    stall_timeout: float
+
+
+async def migrate(
+    source_pool: NodePool, pool: NodePool, request: MigrationRequest, display: Display
+) -> dict[str, Any]:
+    """Migrate into the deployment of ``pool``, and return the JSON document.
+
+    Raises Refused, Declined, Failed and Unreachable.
+    """
+    source = await Source.connect(source_pool, request.source_master, request.sentinel_password)
+    servers = await Servers.connect(pool)
+    folder = request.journal / f"migrate-{hashlib.sha256(request.name.encode()).hexdigest()[:16]}"
+    if (folder / CUTOVER_MARKER).exists():
+        raise Refused(
+            "An earlier run has told the clients to move, so the target may have the only copy of "
+            f"their writes. To overwrite it anyway, delete {folder / CUTOVER_MARKER}."
+        )
+    try:
+        folder.mkdir(0o700, parents=True, exist_ok=True)
+        with closing(Ledger(folder / "ledger.sqlite")) as ledger:
+            target = Target(servers, ledger, request.stall_timeout, display)
+            migration = _Migration(source, target, folder, request, display)
+            try:
+                await migration.plan()
+                if not display.dry_run:
+                    await migration.run()
+            finally:
+                is_unused = ledger.is_empty and not (folder / CUTOVER_MARKER).exists()
+                if is_unused or migration.document["done"]:
+                    shutil.rmtree(folder)
+    except Exception as raised:
+        error = find_failure(raised)
+        if isinstance(error, sqlite3.Error | OSError) and not isinstance(error, Unreachable):
+            raise Failed(
+                f"Cannot write to {folder}: {error}. Choose a folder with room for the source's "
+                "snapshot with --journal."
+            ) from None
+        raise
+    return migration.document
+
+
+class _Migration:
+    """One run. ``document`` is what --json prints."""
+
+    def __init__(
+        self,
+        source: Source,
+        target: Target,
+        folder: Path,
+        request: MigrationRequest,
+        display: Display,
+    ) -> None:
+        self.document: dict[str, Any] = {"done": False, "copies": 0}
+        self._source = source
+        self._target = target
+        self._folder = folder
+        self._request = request
+        self._display = display
+        self._uses_psync = not request.scan
+        self._input = _Input()
+        self._pause: SourcePause | None = None  # set while the source may be paused
+        self._paused_at = 0.0
+
+    async def plan(self) -> None:
+        """Show the plan, and have it confirmed. Raises Refused and Declined."""
+        source, request, display = self._source, self._request, self._display
+        pool = self._target.servers.pool
+        sources = await retry(source.find_masters, request.stall_timeout, display)
+        targets = await retry(self._target.servers.find_masters, request.stall_timeout, display)
+        report.check_pair(sources, targets)
+        self._target.ledger.bind(self._target.servers.ids)
+        libraries = await source.read_libraries(sources)
+        display.say(f"From {_describe(sources)} and {len(libraries)} function libraries.")
+        display.say(f"To {_describe(targets)}.")
+        left = await report.report(source, sources, pool, targets, display)
+        for master in sources:
+            if self._uses_psync and not await source.allows_psync(master):
+                display.say(f"{master.name} does not allow PSYNC.")
+                self._uses_psync = False
+        if not self._uses_psync and request.follow:
+            await report.check_notifications(source, sources, display)
+            display.warn(report.WEAKER_GUARANTEE)
+        if display.dry_run or not self._uses_psync:  # Otherwise the snapshots show it sooner.
+            await report.check_types(source, sources, pool, targets)
+        self._plan_overwriting(targets, await find_conflicting_libraries(pool, targets, libraries))
+        self.document |= {
+            "keys": sum(master.keys for master in sources),
+            "libraries": len(libraries),
+            "method": "psync" if self._uses_psync else "scan",
+            "not_carried_over": left,
+        }
+        if not display.dry_run:
+            display.confirm("Migrate, and cut over?" if request.cutover else "Start the migration?")
+
+    def _plan_overwriting(self, targets: Sequence[Master], conflicts: Sequence[str]) -> None:
+        keys = sum(master.keys for master in targets)
+        if not self._target.ledger.is_empty:
+            self._display.say("The keys that an interrupted run has written will be copied again.")
+        elif keys or conflicts:
+            has = f"{keys} keys" if keys else f"other code in the libraries {', '.join(conflicts)}"
+            if not self._request.replace:
+                raise Refused(
+                    f"The target already has {has}. Use --replace to overwrite what the source "
+                    "has under the same name, and keep the rest."
+                )
+            self._display.say(f"The target has {has}. The source's will overwrite their namesakes.")
+
+    async def run(self) -> None:
+        """Migrate, and copy again whenever that is necessary."""
+        request, display = self._request, self._display
+        backoff = Backoff(request.stall_timeout)
+        while True:
+            mirror = Mirror(self._source, self._target, request.stall_timeout, display)
+            try:
+                await self._mirror(mirror, backoff)
+                break
+            except BaseException as raised:
+                await self._release()
+                error = find_failure(raised)
+                if not isinstance(error, CopyAgain | WritesLost) and not is_transient(error):
+                    raise
+            display.warn(f"{error}. Copying again.")
+            backoff.reason = str(error)
+            await backoff.wait()
+        self.document |= {"replayed": mirror.replayed, "refetched": mirror.refetched}
+        if self._pause:
+            with closing(self._pause):
+                await self._await_clients(self._pause)
+        self.document["done"] = True
+        display.good("The migration is complete.")
+
+    async def _mirror(self, mirror: Mirror, backoff: Backoff) -> None:
+        """Return when the target is complete. After a cutover, the source is then still paused."""
+        request, display = self._request, self._display
+        self.document["copies"] += 1
+        began = trio.current_time()
+        async with mirror.receive(self._folder, self._uses_psync) as nursery:
+            await mirror.copy()
+            seconds = round(trio.current_time() - began, 3)
+            self.document |= {"keys": mirror.copied, "copy_seconds": seconds}
+            if not request.follow:
+                await self._target.survey()
+                return
+            nursery.start_soon(mirror.follow)
+            nursery.start_soon(self._show_lag, mirror)
+            await mirror.catch_up()
+            backoff.restart()
+            self.document |= (await compare(mirror, request.verify_all, display))._asdict()
+            display.good("The target is in sync, and follows the source.")
+            await self._finish_on_request(mirror)
+
+    async def _show_lag(self, mirror: Mirror) -> None:
+        while True:
+            began = trio.current_time()
+            with trio.move_on_after(LAG_INTERVAL_SECONDS) as limit:
+                await mirror.catch_up()
+            lag = format_seconds(trio.current_time() - began)
+            if limit.cancelled_caught:
+                waiting = sum(feed.queue.size for feed in mirror.feeds)
+                lag = f"more than {lag}, {waiting >> 10} KiB to apply"
+            await trio.sleep_until(began + LAG_INTERVAL_SECONDS)
+            self._display.say(
+                f"Lag: {lag}. Commands replayed: {mirror.replayed}, keys read again: "
+                f"{mirror.refetched}"
+            )
+            await mirror.copy_libraries()
+            await self._target.survey()
+
+    async def _finish_on_request(self, mirror: Mirror) -> None:
+        while True:
+            word = "cutover"
+            if not self._request.cutover:
+                self._display.step(
+                    "Type `cutover` to pause the source's writes and move the clients, or `finish` "
+                    "if you have stopped all writers yourself."
+                )
+                word = await self._input.read("cutover", "finish")
+            if not word:
+                self._display.say("The input has ended. Following until Ctrl-C.")
+                await trio.sleep_forever()
+            if word == "finish":
+                await self._drain(mirror)
+                return
+            try:
+                await self._pause_and_drain(mirror)
+                return
+            except Exception as raised:
+                error = find_failure(raised)
+                if not isinstance(error, PauseBroken | ErrorReply | Unreachable):
+                    raise
+            await self._release()
+            text = f"The cutover was called off, and the source serves as before: {error}."
+            if self._request.cutover:
+                raise Failed(text)
+            self._display.warn(text)
+
+    async def _pause_and_drain(self, mirror: Mirror) -> None:
+        seconds = self._request.max_pause
+        await mirror.catch_up()  # The pause then covers only the last moment's writes.
+        masters = await mirror.survey()
+        pause = self._pause = SourcePause(self._source, masters)
+        self._paused_at = trio.current_time()
+        with trio.move_on_after(seconds) as limit:
+            await pause.begin(seconds)
+            await self._drain(mirror)
+            await pause.hold()
+            await pause.check()
+        if limit.cancelled_caught:
+            raise PauseBroken(f"The target did not catch up within {seconds:g} s (--max-pause)")
+
+    async def _drain(self, mirror: Mirror) -> None:
+        """Complete the target after the source's writes have stopped."""
+        sources = await mirror.survey()
+        await mirror.catch_up()
+        if [feed.master.history for feed in mirror.feeds] != [each.history for each in sources]:
+            raise CopyAgain("The source has failed over")
+        await mirror.copy_libraries()
+        check_counts(sources, await self._target.survey(), self._display)
+
+    async def _await_clients(self, pause: SourcePause) -> None:
+        """Keep the source paused until the operator has moved the clients."""
+        (self._folder / CUTOVER_MARKER).touch()
+        self._display.step("The source is paused, and the target has all its writes.")
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._watch_pause, pause)
+                word = await self._ask_for_confirmation()
+                nursery.cancel_scope.cancel()
+            if not word:
+                raise Failed("Nobody has confirmed that the clients have moved.")
+            if word == "done":
+                await retry(pause.check, self._request.stall_timeout, self._display)
+        except BaseException as raised:
+            self._display.warn(
+                "The source stays paused. To end that, send CLIENT UNPAUSE to "
+                f"{_join(self._source.addresses)}."
+            )
+            if isinstance(error := find_failure(raised), PauseBroken):
+                raise Failed(
+                    f"The cutover has failed. {error}, so the source may have writes that the "
+                    "target lacks. Decide which side the clients keep."
+                ) from None
+            raise
+        await self._release(disconnect=word == "done")
+        if word == "abort":
+            (self._folder / CUTOVER_MARKER).unlink()
+            raise Declined("The cutover was aborted, and the source serves as before.")
+
+    async def _ask_for_confirmation(self) -> str:
+        if command := self._request.switch_command:
+            self._display.say(f"Running: {command}")
+            output = sys.stderr if self._display.as_json else sys.stdout
+            done = await trio.run_process(command, shell=True, check=False, stdout=output.fileno())
+            if not done.returncode:
+                return "done"
+            self._display.warn(f"The command has failed with exit code {done.returncode}.")
+        self._display.step(
+            "Move the clients to the target, and then type `done`. To stay with the source and "
+            "discard what clients have written to the target, type `abort`."
+        )
+        return await self._input.read("done", "abort")
+
+    async def _watch_pause(self, pause: SourcePause) -> None:
+        while True:
+            await trio.sleep(SURVEY_INTERVAL_SECONDS)
+            await retry(pause.check, self._request.stall_timeout, self._display)
+
+    async def _release(self, *, disconnect: bool = False) -> None:
+        """End the pause, if there is one."""
+        pause, self._pause = self._pause, None
+        if pause:
+            if left := await pause.end(disconnect=disconnect):
+                self._display.warn(f"Send CLIENT UNPAUSE to {_join(left)}, which may be paused.")
+            self.document["paused_seconds"] = round(trio.current_time() - self._paused_at, 3)
+
+
+class _Input:
+    """The lines of standard input. A cancelled :meth:`read` loses none."""
+
+    def __init__(self) -> None:
+        self._buffer = b""
+
+    async def read(self, *words: str) -> str:
+        """Wait for a line with one of these words, and return it; "" at the end of the input."""
+        while True:
+            while b"\n" in self._buffer:
+                line, _, self._buffer = self._buffer.partition(b"\n")
+                if (word := line.decode(errors="replace").strip()) in words:
+                    return word
+            with suppress(PermissionError):  # Files cannot be polled, and never block.
+                await trio.lowlevel.wait_readable(0)
+            data = os.read(0, 4096)
+            if not data and not self._buffer:
+                return ""
+            self._buffer += data or b"\n"
+
+
+def _describe(masters: Sequence[Master]) -> str:
+    shards = [master for master in masters if master.slots]
+    first = shards[0]
+    place = f"the cluster of {first.address}, {len(shards)} shards" if first.member else first.name
+    return f"{place} ({first.product}), with {sum(master.keys for master in masters)} keys"
+
+
+def _join(addresses: Sequence[Address]) -> str:
+    return ", ".join(map(str, addresses))

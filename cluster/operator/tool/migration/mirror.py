@@ -1,0 +1,301 @@
+"""One copy of the source in the target, and the work that keeps it current."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager
+from functools import partial
+from pathlib import Path
+from typing import Final, TypeVar
+
+import trio
+
+from sentrio.cluster.operator.cli.display import Display, ProgressMeter
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.tool.backup.attempts import Unavailable, gather, retry
+from sentrio.cluster.operator.tool.backup.batching import Batch, BatchBuilder, KeyFilter
+from sentrio.cluster.operator.tool.backup.preflight import check_target
+from sentrio.cluster.operator.tool.backup.servers import Master
+from sentrio.cluster.operator.tool.backup.verification import TYPES, Contents, RdbFile
+from sentrio.cluster.operator.tool.migration.changes import FIELD_EXPIRY, CopyAgain, Name
+from sentrio.cluster.operator.tool.migration.feeds import Feed, NotificationFeed, ReplicationFeed
+from sentrio.cluster.operator.tool.migration.report import check_types
+from sentrio.cluster.operator.tool.migration.source import (
+    FETCH_KEYS,
+    Fetched,
+    Source,
+    is_resharding,
+)
+from sentrio.cluster.operator.tool.migration.target import Target
+from sentrio.node.client.info import count_keys, parse_info, parse_subfields
+from sentrio.node.protocol.slots import key_slot
+
+T = TypeVar("T")
+
+SURVEY_INTERVAL_SECONDS: Final = 1.0
+SILENT_COMMANDS: Final = ("flushall", "flushdb", "swapdb")
+"""The commands that change keys without a notification."""
+
+
+class Mirror:
+    """Raises CopyAgain and WritesLost when it cannot go on, and Failed when no other one could.
+
+    ``copied`` counts the keys of the first copy, ``replayed`` the commands that were sent after it,
+    and ``refetched`` the keys that were read again.
+    """
+
+    def __init__(
+        self, source: Source, target: Target, stall_timeout: float, display: Display
+    ) -> None:
+        self.source = source
+        self.target = target
+        self.feeds: list[Feed] = []
+        self.copied = self.replayed = self.refetched = 0
+        self._stall_timeout = stall_timeout
+        self._display = display
+        self._has_progressed = trio.Event()
+        self._silent_calls: dict[Feed, list[str]] = {}
+        self._lock = trio.Lock()  # held while keys of the target are changed
+
+    @asynccontextmanager
+    async def receive(self, folder: Path, uses_psync: bool) -> AsyncIterator[trio.Nursery]:
+        """Start a feed for each master. All tasks of the yielded nursery end with the block."""
+        masters = await self.retry(self._find_settled_masters)
+        self.feeds = [
+            ReplicationFeed(self.source, master, folder / f"snapshot-{number}.rdb")
+            if uses_psync
+            else NotificationFeed(self.source, master, folder)
+            for number, master in enumerate(masters, 1)
+        ]
+        try:
+            async with trio.open_nursery() as nursery:
+                await self._check_silent_commands()
+                await gather(lambda feed: nursery.start(feed.run), self.feeds)
+                nursery.start_soon(self._watch)
+                yield nursery
+                nursery.cancel_scope.cancel()
+        finally:
+            for feed in self.feeds:
+                feed.queue.close()
+            for path in folder.glob("snapshot-*.rdb"):
+                path.unlink()
+
+    async def retry(self, attempt: Callable[[], Awaitable[T]]) -> T:
+        """Call ``attempt`` until it raises no transient error."""
+        return await retry(attempt, self._stall_timeout, self._display)
+
+    async def copy(self) -> None:
+        """Replace what the migration has written by the source's keys and function libraries."""
+        files = await self._verify_snapshots()
+        self.target.accept_masters()
+        await self.target.survey()
+        if not self.target.ledger.is_empty:
+            self._display.say("Removing the keys that this migration has written so far.")
+            await self.target.clear()
+        await self.copy_libraries()
+        keys = sum(feed.master.keys for feed in self.feeds)
+        with self._display.progress("Copying", 0, keys) as meter:
+            # The next batch is encoded while the target works on the current one.
+            sender, receiver = trio.open_memory_channel[Batch](0)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._load, receiver, meter)
+                with sender:
+                    for feed in self.feeds:
+                        builder = BatchBuilder(TYPES, KeyFilter(feed.master.slots), 0)
+                        await self._read_all(feed, files.get(feed), builder, sender)
+        self.copied = meter.keys_done
+
+    async def copy_libraries(self) -> None:
+        """Give the target the source's current function libraries."""
+        libraries = await self.retry(
+            lambda: self.source.read_libraries([feed.master for feed in self.feeds])
+        )
+        await self.target.set_libraries(libraries)
+
+    async def follow(self) -> None:
+        """Apply the feeds, without end."""
+        while self.target.ledger.index():
+            await trio.lowlevel.checkpoint()
+        while True:
+            has_data = trio.Event()
+            for feed in self.feeds:
+                feed.has_data = has_data
+            busy = [feed for feed in self.feeds if feed.queue.size]
+            for feed in busy:
+                async with self._lock:
+                    await self._apply(feed)
+                self._has_progressed.set()
+                self._has_progressed = trio.Event()
+            await (trio.lowlevel.checkpoint() if busy else has_data.wait())
+
+    async def catch_up(self, feeds: Iterable[Feed] | None = None) -> None:
+        """Return when the target has all writes that the source had executed before the call."""
+
+        async def wait(feed: Feed) -> None:
+            master, position = feed.master, await feed.mark()
+            while feed.applied < position:
+                if feed.master is not master:
+                    raise Unavailable(f"The stream of {master.name} was interrupted")
+                await self._has_progressed.wait()
+
+        await gather(lambda feed: self.retry(partial(wait, feed)), feeds or self.feeds)
+
+    async def repair(self, feed: Feed, names: set[Name]) -> None:
+        """Fetch keys that differ."""
+        async with self._lock:
+            await self._refetch(feed, names)
+
+    async def survey(self) -> list[Master]:
+        """Return the source's masters. Raises CopyAgain if their slots have changed."""
+        masters = await self.retry(self.source.find_masters)
+        slots = [feed.master.slots for feed in self.feeds]
+        if is_resharding(masters) or [master.slots for master in masters] != slots:
+            raise CopyAgain("The source is moving slots")
+        for feed, master in zip(self.feeds, masters, strict=True):
+            _check_successor(feed.candidate, master)
+            feed.candidate = master
+        await self.retry(self._check_silent_commands)
+        return masters
+
+    async def scan(self, feed: Feed) -> AsyncGenerator[tuple[int, list[bytes]], None]:
+        """Yield a shard's keys, some at a time and with their database."""
+        address = feed.master.address
+        info = parse_info(await self.source.pool.call(address, "INFO", "keyspace"))
+        for database in count_keys(info):
+            cursor = b""
+            while cursor != b"0":
+                step = partial(self._scan_step, feed, database, cursor or b"0")
+                cursor, keys = await self.retry(step)
+                yield database, keys
+
+    async def fetch(self, feed: Feed, database: int, keys: Sequence[bytes]) -> list[Fetched]:
+        """Read keys from a shard's current master."""
+
+        async def attempt() -> list[Fetched]:
+            master = feed.master
+            fetched = await self.source.fetch(master, database, keys, feed.has_offsets)
+            if feed.master is not master:
+                raise Unavailable(f"The stream of {master.name} was interrupted")
+            feed.horizon = max(feed.horizon, *(each.offset for each in fetched))
+            return fetched
+
+        return await self.retry(attempt)
+
+    async def _scan_step(self, feed: Feed, database: int, cursor: bytes) -> tuple[bytes, list[bytes]]:
+        return await self.source.scan(feed.master.address, database, cursor)
+
+    async def _find_settled_masters(self) -> list[Master]:
+        masters = await self.source.find_masters()
+        if is_resharding(masters):
+            raise Unavailable("The source is moving slots")
+        return masters
+
+    async def _watch(self) -> None:
+        while True:
+            await trio.sleep(SURVEY_INTERVAL_SECONDS)
+            await self.survey()
+
+    async def _check_silent_commands(self) -> None:
+        for feed in self.feeds:
+            if not feed.has_offsets:
+                reply = await self.source.pool.call(feed.master.address, "INFO", "commandstats")
+                lines = [parse_info(reply).get(f"cmdstat_{name}", "") for name in SILENT_COMMANDS]
+                calls = [parse_subfields(line).get("calls", "0") for line in lines]
+                if self._silent_calls.setdefault(feed, calls) != calls:
+                    raise CopyAgain("The source has executed FLUSHALL, FLUSHDB or SWAPDB")
+
+    async def _verify_snapshots(self) -> dict[Feed, RdbFile]:
+        """Read the snapshots to their end. Raises Refused if the target cannot take them."""
+        files: dict[Feed, RdbFile] = {
+            feed: RdbFile(feed.snapshot, None, None)
+            for feed in self.feeds
+            if isinstance(feed, ReplicationFeed)
+        }
+        if not files:
+            return files
+        sources = [feed.master for feed in self.feeds]
+        pool = self.target.servers.pool
+        self.target.accept_masters()
+        masters = await self.target.survey()
+        try:
+            with self._display.progress("Checking", 0, sum(m.keys for m in sources)) as meter:
+                for file in files.values():
+                    await file.verify(meter)
+        except Refused as error:
+            await check_types(self.source, sources, pool, masters)  # It names the keys and types.
+            raise Refused(f"{error}. With --scan, only the keys are read.") from None
+        await self.retry(partial(check_target, pool, masters, Contents(None, [*files.values()])))
+        return files
+
+    async def _read_all(
+        self,
+        feed: Feed,
+        file: RdbFile | None,
+        builder: BatchBuilder,
+        batches: trio.MemorySendChannel[Batch],
+    ) -> None:
+        if file:
+            for records in file.read():
+                for batch in builder.add(records):
+                    await batches.send(batch)
+                await trio.lowlevel.checkpoint()
+            file.path.unlink()
+        else:
+            async for database, keys in self.scan(feed):
+                for at in range(0, len(keys), FETCH_KEYS):
+                    fetched = await self.fetch(feed, database, keys[at : at + FETCH_KEYS])
+                    for batch in builder.add([each.record for each in fetched if each.record]):
+                        await batches.send(batch)
+        for batch in builder.finish():
+            await batches.send(batch)
+
+    async def _load(self, batches: trio.MemoryReceiveChannel[Batch], meter: ProgressMeter) -> None:
+        async for batch in batches:
+            await self.target.load(batch, meter)
+
+    async def _apply(self, feed: Feed) -> None:
+        """Apply the next part of a feed."""
+        stale: set[Name] = set()
+        replays = []
+        for position, change in await self.retry(feed.take):
+            name = change.database, change.key
+            if not feed.master.slots >> key_slot(change.key) & 1:
+                raise CopyAgain("The source is moving slots")
+            feed.watched.discard(name)
+            if name in stale or position <= feed.fetched.get(name, 0):
+                continue
+            if change.command is None or position <= feed.forgotten:
+                stale.add(name)
+            else:
+                replays.append(change)
+                self.target.fields_expire |= change.command[0] in FIELD_EXPIRY
+        if replays:
+            stale |= await self.target.replay(replays)
+            self.replayed += len(replays)
+        await self._refetch(feed, stale)
+        feed.advance()
+
+    async def _refetch(self, feed: Feed, names: set[Name]) -> None:
+        by_database: dict[int, list[bytes]] = {}
+        for database, key in names:
+            by_database.setdefault(database, []).append(key)
+        for database, keys in by_database.items():
+            for at in range(0, len(keys), FETCH_KEYS):
+                fetched = await self.fetch(feed, database, keys[at : at + FETCH_KEYS])
+                await self.target.replace(
+                    [each.record for each in fetched if each.record],
+                    [(database, each.key) for each in fetched if not each.record],
+                )
+                feed.fetched |= {(database, each.key): each.offset for each in fetched}
+        self.refetched += len(names)
+
+
+def _check_successor(former: Master, master: Master) -> None:
+    """Raise Failed if a master has come back without its data, which the target may still have."""
+    is_unrelated = former.history not in (master.history, master.info.get("master_replid2"))
+    if is_unrelated and master.keys < former.keys // 2:
+        raise Failed(
+            f"{master.name} has restarted or replaced a master, and has only {master.keys} of its "
+            f"{former.keys} keys. The target keeps its copy. To replace that copy by what the "
+            "source has now, run the command again."
+        )

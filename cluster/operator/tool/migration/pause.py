@@ -1,0 +1,123 @@
+"""Pauses the writes of the source for a cutover, and proves that the pause has held.
+
+CLIENT PAUSE can end unnoticed: by its timeout, by CLIENT UNPAUSE or by a restart. So each master is
+sent a *canary*, a PUBLISH that changes no data and that the pause holds back like any write. While
+the master lists the canary's connection as blocked, the pause has never ended.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from sentrio.cluster.operator.deployment.errors import Failed
+from sentrio.cluster.operator.tool.backup.attempts import gather
+from sentrio.cluster.operator.tool.backup.servers import Master
+from sentrio.cluster.operator.tool.migration.source import Source
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Request, raise_if_error
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply, Unreachable
+
+HOLD_SECONDS: Final = 7 * 24 * 3600
+"""How long the pause outlasts this process, once the clients were told to move."""
+POLL_INTERVAL_SECONDS: Final = 0.005
+CANARY: Final = ("PUBLISH", "sentrio:migrate", "The pause has ended.")
+
+
+class PauseBroken(Failed):
+    """A master of the source may have accepted writes."""
+
+
+class SourcePause:
+    """One pause of these masters. The methods raise PauseBroken, ErrorReply and Unreachable."""
+
+    def __init__(self, source: Source, masters: Sequence[Master]) -> None:
+        self._source = source
+        self._pool = source.pool
+        self._masters = masters
+        self._canaries: list[AsyncConnection] = []
+        self._ids: dict[Address, int] = {}  # of the canaries' connections
+        self._replicas: list[Address] = []  # those that were paused
+
+    async def begin(self, seconds: float) -> None:
+        """Pause all masters for a time."""
+
+        async def pause(master: Master) -> None:
+            canary = self._pool.open(master.address, self._pool.timeout)
+            self._canaries.append(canary)
+            self._ids[master.address] = await canary.call("CLIENT", "ID")
+            await canary.call(*_make_pause(seconds))
+            await canary.send(*CANARY)
+            with trio.move_on_after(self._pool.timeout):
+                while not await self._is_canary_blocked(master):
+                    await trio.sleep(POLL_INTERVAL_SECONDS)
+                return
+            raise PauseBroken(
+                f"{master.name} does not hold back PUBLISH, which proves the pause. The user needs "
+                f"that command and the channel {CANARY[1]}"
+            )
+
+        await gather(pause, self._masters)
+
+    async def hold(self) -> None:
+        """Extend the pause, also to the replicas, so that a failover does not end it."""
+        masters = [master.address for master in self._masters]
+        self._replicas = [each for each in self._source.addresses if each not in masters]
+        request = _make_pause(HOLD_SECONDS)
+        await gather(lambda address: self._pool.call(address, *request), masters)
+        await gather(lambda address: self._try(address, [request]), self._replicas)
+
+    async def check(self) -> None:
+        """Raise PauseBroken unless the same masters have been paused ever since :meth:`begin`."""
+        for master in self._masters:
+            if not await self._is_canary_blocked(master):
+                raise PauseBroken(f"The pause of {master.name} has ended early")
+        before = [(master.history, master.slots) for master in self._masters]
+        if [(each.history, each.slots) for each in await self._source.find_masters()] != before:
+            raise PauseBroken("The source has failed over or moved slots during the pause")
+
+    async def end(self, *, disconnect: bool = False) -> list[Address]:
+        """Let the source write again. Return the servers that could not be told.
+
+        With ``disconnect``, the masters first close the connections of their clients. Otherwise
+        they would execute and acknowledge the writes that have been waiting.
+        """
+        self.close()
+        unpause: list[Request] = [["CLIENT", "UNPAUSE"]]
+        kill: list[Request] = [["CLIENT", "KILL", "TYPE", "normal"]] if disconnect else []
+
+        async def release(address: Address) -> bool:
+            is_master = address not in self._replicas
+            return await self._try(address, kill * is_master + unpause)
+
+        addresses = [*(master.address for master in self._masters), *self._replicas]
+        done = await gather(release, addresses)
+        return [address for address, is_done in zip(addresses, done, strict=True) if not is_done]
+
+    def close(self) -> None:
+        """Close the canaries. The pause goes on."""
+        for canary in self._canaries:
+            canary.close()
+
+    async def _is_canary_blocked(self, master: Master) -> bool:
+        request: Request = ["CLIENT", "LIST", "ID", self._ids[master.address]]
+        (reply,) = await self._pool.send_repeatable(master.address, [request])
+        fields = dict(word.partition(b"=")[::2] for word in raise_if_error(reply).split())
+        return b"b" in fields.get(b"flags", b"")
+
+    async def _try(self, address: Address, requests: Sequence[Request]) -> bool:
+        """Send requests up to the first that fails. Return whether all have succeeded."""
+        with suppress(ErrorReply, Unreachable):
+            for request in requests:
+                raise_if_error(*await self._pool.send_repeatable(address, [request]))
+            return True
+        return False
+
+
+def _make_pause(seconds: float) -> Request:
+    return ["CLIENT", "PAUSE", math.ceil(seconds * 1000), "WRITE"]

@@ -1,0 +1,219 @@
+"""The source of a migration: finds its masters, and reads from them. It never writes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import closing
+from typing import Final, NamedTuple
+
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.deployment.routers import find_entry
+from sentrio.cluster.operator.tool.backup.attempts import Unavailable
+from sentrio.cluster.operator.tool.backup.servers import Master, Servers
+from sentrio.cluster.operator.tool.backup.verification import TYPES
+from sentrio.cluster.operator.tool.libraries import read_libraries
+from sentrio.cluster.operator.tool.mover import format_key
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply, Request, raise_if_error
+from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.info import parse_info
+from sentrio.node.client.login import Credentials
+from sentrio.node.protocol.slots import key_slot
+from sentrio.node.rdb.format import RdbError
+from sentrio.node.rdb.payload import DumpError, load
+from sentrio.node.rdb.reader import Record
+from sentrio.node.structures.collection import Limits
+
+SCAN_COUNT: Final = 1000
+FETCH_KEYS: Final = 100
+"""How many values are requested, and so held in memory, at once."""
+DUMP_TIMEOUT_SECONDS: Final = 60.0
+"""How much longer than usual a server may take to serialize large values."""
+
+
+class Fetched(NamedTuple):
+    """A key as of an offset of its master. ``record`` is None if the key does not exist."""
+
+    key: bytes
+    record: Record | None
+    offset: int
+
+
+class Source:
+    """A single server, a master that sentinels monitor, or a cluster.
+
+    The methods raise Unavailable, Unreachable and ErrorReply.
+    """
+
+    def __init__(self, pool: NodePool, servers: Servers, sentinels: _Sentinels | None) -> None:
+        self.pool = pool
+        self._servers = servers
+        self._sentinels = sentinels
+
+    @classmethod
+    async def connect(cls, pool: NodePool, name: str, sentinel_password: str) -> Source:
+        """Ask the pool's entry what it is. ``name`` chooses among a sentinel's masters.
+
+        Raises Refused, too.
+        """
+        sentinels = await _Sentinels.find(pool, name, sentinel_password)
+        pool.entry = await (sentinels.ask() if sentinels else find_entry(pool, [pool.entry]))
+        servers = await Servers.connect(pool)
+        if servers.entry.is_replica and not servers.is_cluster:
+            info = servers.entry.info
+            raise Refused(
+                f"{pool.entry} is a replica, whose writes cannot be paused. Name its master, "
+                f"{info.get('master_host')}:{info.get('master_port')}."
+            )
+        return cls(pool, servers, sentinels)
+
+    @property
+    def addresses(self) -> list[Address]:
+        """The masters and replicas of the last survey."""
+        return self._servers.reachable
+
+    async def find_masters(self) -> list[Master]:
+        """Return the masters that have slots, in the order of their slots."""
+        if self._sentinels and not self._servers.is_cluster:
+            # After a failover, the former master may call itself a master for some time.
+            self.pool.entry = await self._sentinels.ask()
+            self._servers = await Servers.connect(self.pool)
+        masters = [master for master in await self._servers.find_masters() if master.slots]
+        for master in masters:
+            if master.is_replica:
+                raise Unavailable(f"{master.name} is no longer a master")
+        return masters
+
+    async def read_libraries(self, masters: Sequence[Master]) -> dict[bytes, bytes]:
+        """Return the code of the function libraries by name. The first master's version counts."""
+        libraries: dict[bytes, bytes] = {}
+        for master in reversed(masters):
+            async with self.pool.connected(master.address) as connection:
+                libraries |= await read_libraries(connection)
+        return libraries
+
+    async def list_single_key_commands(self, master: Master) -> frozenset[bytes]:
+        """Return the commands whose only key is their first argument, in upper case."""
+        return frozenset(
+            name.upper()
+            for name, _, flags, first, last, *_ in await self.pool.call(master.address, "COMMAND")
+            if first == last == 1 and b"movablekeys" not in flags
+        )
+
+    async def allows_psync(self, master: Master) -> bool:
+        """Return whether this user may replicate. The probe is invalid, so nothing forks."""
+        with closing(self.pool.open(master.address, self.pool.timeout)) as connection:
+            (reply,) = await connection.pipeline([["PSYNC", "?", "probe"]])
+        return isinstance(reply, ErrorReply) and "not an integer" in reply.text
+
+    async def scan(
+        self, address: Address, database: int, cursor: bytes
+    ) -> tuple[bytes, list[bytes]]:
+        """Return the next cursor, and some keys."""
+        request: Request = ["SCAN", cursor, "COUNT", SCAN_COUNT]
+        (reply,) = await self.pool.pipeline(address, [request], database)
+        cursor, keys = raise_if_error(reply)
+        return cursor, keys
+
+    async def fetch(
+        self, master: Master, database: int, keys: Sequence[bytes], with_offset: bool
+    ) -> list[Fetched]:
+        """Read keys with their deadlines. Raises Failed for a value that Sentrio cannot read.
+
+        With ``with_offset``, each key is read in a transaction with the replication offset.
+        """
+        groups: dict[int, list[bytes]] = {}
+        for key in keys:
+            groups.setdefault(key_slot(key) if master.member else 0, []).append(key)
+        requests: list[Request] = []
+        for group in groups.values():
+            reads = [[name, key] for key in group for name in (b"DUMP", b"PEXPIRETIME")]
+            requests += [["MULTI"], *reads, *[["ROLE"]] * with_offset, ["EXEC"]]
+        async with self.pool.connected(master.address, database) as connection:
+            replies = await connection.pipeline(requests, DUMP_TIMEOUT_SECONDS)
+        results = [reply for reply in map(raise_if_error, replies) if isinstance(reply, list)]
+        fetched = []
+        for group, result in zip(groups.values(), results, strict=True):
+            role, offset = raise_if_error(result.pop())[:2] if with_offset else (b"master", 0)
+            if role != b"master":
+                raise Unavailable(f"{master.name} is no longer a master")
+            for key, payload, deadline in zip(group, result[::2], result[1::2], strict=True):
+                fetched.append(Fetched(key, decode(database, key, payload, deadline), offset))
+        return fetched
+
+
+def decode(database: int, key: bytes, payload: Reply, deadline: Reply) -> Record | None:
+    """Return a key, given the replies to DUMP and PEXPIRETIME. Raises ErrorReply and Failed."""
+    if raise_if_error(payload) is None:
+        return None
+    try:
+        value = load(TYPES.codecs, payload, Limits())
+    except (DumpError, RdbError) as error:
+        raise Failed(
+            f"Sentrio cannot read the key {format_key(key)}: {error}. Delete or convert it, and "
+            "run the command again."
+        ) from None
+    return Record(database, key, value, None if raise_if_error(deadline) < 0 else deadline, 0, 0)
+
+
+def is_resharding(masters: Sequence[Master]) -> bool:
+    """Return whether a slot is moving key by key."""
+    lines = [master.member.me for master in masters if master.member]
+    return any(line.migrating or line.importing for line in lines)
+
+
+class _Sentinels:
+    """The sentinels of one master."""
+
+    def __init__(self, pool: NodePool, credentials: Credentials, name: str) -> None:
+        self._pool = pool
+        self._credentials = credentials
+        self._name = name
+        self._addresses = [pool.entry]
+
+    @classmethod
+    async def find(cls, pool: NodePool, name: str, password: str) -> _Sentinels | None:
+        """Return the sentinels if the pool's entry is one. Raises Refused and Unreachable."""
+        sentinels = cls(pool, Credentials(), name)
+        (reply,) = await sentinels._send(pool.entry, [["INFO", "sentinel"]])
+        if isinstance(reply, ErrorReply):
+            sentinels._credentials = Credentials("", password) if password else pool.credentials
+            (reply,) = await sentinels._send(pool.entry, [["INFO", "sentinel"]])
+        if "sentinel_masters" not in parse_info(reply):
+            return None
+        (rows,) = await sentinels._send(pool.entry, [["SENTINEL", "MASTERS"]])
+        names = [_pair(row)[b"name"].decode() for row in raise_if_error(rows)]
+        sentinels._name = name or (names[0] if len(names) == 1 else "")
+        if sentinels._name not in names:
+            raise Refused(
+                f"The sentinel {pool.entry} monitors {', '.join(names) or 'nothing'}. Choose one "
+                "of its masters with --source-master."
+            )
+        return sentinels
+
+    async def ask(self) -> Address:
+        """Return the master's address, according to the first sentinel that answers."""
+        requests = [
+            ["SENTINEL", each, self._name] for each in ("GET-MASTER-ADDR-BY-NAME", "SENTINELS")
+        ]
+        for address in self._addresses:
+            try:
+                master, peers = await self._send(address, requests)
+            except Unreachable:
+                continue
+            if isinstance(master, list) and isinstance(peers, list):
+                rows = map(_pair, peers)
+                others = [Address(row[b"ip"].decode(), int(row[b"port"])) for row in rows]
+                self._addresses = list(dict.fromkeys([address, *self._addresses, *others]))
+                return Address(master[0].decode(), int(master[1]))
+        raise Unavailable(f"No sentinel names the master {self._name}")
+
+    async def _send(self, address: Address, requests: Sequence[Request]) -> list[Reply]:
+        with closing(self._pool.open(address, self._pool.timeout)) as connection:
+            connection.credentials = self._credentials
+            return await connection.pipeline(requests)
+
+
+def _pair(row: list[bytes]) -> dict[bytes, bytes]:
+    return dict(zip(row[::2], row[1::2], strict=True))

@@ -1,0 +1,207 @@
+"""The target of a migration: all writes to it, and the ledger's account of them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+import trio
+
+from sentrio.cluster.operator.cli.display import Display, ProgressMeter
+from sentrio.cluster.operator.deployment.errors import Failed
+from sentrio.cluster.operator.tool.backup.attempts import gather, is_transient
+from sentrio.cluster.operator.tool.backup.batching import Batch, BatchBuilder, KeyFilter, Write
+from sentrio.cluster.operator.tool.backup.loader import Loader
+from sentrio.cluster.operator.tool.backup.servers import Master, Servers
+from sentrio.cluster.operator.tool.backup.verification import TYPES
+from sentrio.cluster.operator.tool.libraries import read_libraries
+from sentrio.cluster.operator.tool.migration.changes import Change, Name, is_absolute, is_exact
+from sentrio.cluster.operator.tool.migration.ledger import LIBRARIES, Ledger
+from sentrio.cluster.operator.tool.migration.source import DUMP_TIMEOUT_SECONDS, decode
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply, Word
+from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.protocol.resp import encode_request
+from sentrio.node.protocol.slots import ALL_SLOTS, key_slot
+from sentrio.node.rdb.reader import Record
+
+
+class Target:
+    """Writes to the current masters. The methods raise what those of :class:`Loader` do.
+
+    ``fields_expire`` says whether any hash may have fields that expire.
+    """
+
+    def __init__(
+        self, servers: Servers, ledger: Ledger, stall_timeout: float, display: Display
+    ) -> None:
+        self.servers = servers
+        self.ledger = ledger
+        self.fields_expire = False
+        self._loader = Loader(servers, (), stall_timeout, display)
+        self._builder = BatchBuilder(TYPES, KeyFilter(ALL_SLOTS), 0)
+        self._lock = trio.Lock()  # A loader serves one task at a time.
+
+    async def survey(self) -> list[Master]:
+        """Return the masters. Raises WritesLost after a failover that may have lost writes."""
+        async with self._lock:
+            await self._loader.run(self._loader.find_masters)
+        self.ledger.add_ids(self.servers.ids)
+        return self._loader.masters
+
+    def accept_masters(self) -> None:
+        """Take the current masters as they are, since everything will be written again."""
+        self._loader.histories.clear()
+
+    async def clear(self) -> None:
+        """Remove all keys that the migration has written."""
+        for names in self.ledger.read():
+            await self._unlink(names)
+        await self.survey()  # The deletions must have survived before they are forgotten.
+        self.ledger.clear(keep_libraries=True)
+
+    async def load(self, batch: Batch, meter: ProgressMeter) -> None:
+        """Write a batch of the first copy."""
+        self.ledger.append(batch.database, batch.names)
+        await self._send(batch, meter)
+
+    async def replace(self, records: list[Record], deleted: Iterable[Name]) -> None:
+        """Write whole keys, and delete others if the migration has written them."""
+        self.ledger.add([(record.db, record.key) for record in records])
+        for batch in [*self._builder.add(records), *self._builder.finish()]:
+            await self._send(batch, None)
+        await self._unlink([name for name in deleted if self.ledger.has(name)])
+
+    async def replay(self, changes: Sequence[Change]) -> set[Name]:
+        """Send each change's command once. Return the keys on which that may have gone wrong."""
+        commands: dict[Name, list[list[bytes]]] = {}
+        new: set[Name] = set()
+        for database, key, command in changes:
+            assert command is not None
+            name = database, key
+            if name not in commands and not self.ledger.has(name):
+                if command[0] == b"UNLINK":
+                    continue  # DEL names keys that the source did not have, too.
+                new.add(name)
+            commands.setdefault(name, []).append(command)
+        self.ledger.add(new)
+        stale: set[Name] = set()
+
+        async def send(share: tuple[tuple[Address, int], list[Name]]) -> None:
+            (address, database), names = share
+            work = [(name, commands[name], name in new) for name in names]
+            try:
+                stale.update(await self._replay_at(address, database, work))
+            except Unreachable:
+                stale.update(names)
+
+        async def send_all() -> None:
+            await gather(send, self._group(commands).items())
+
+        async with self._lock:
+            await self._loader.run(send_all)
+        return stale
+
+    async def _replay_at(
+        self, address: Address, database: int, work: list[tuple[Name, list[list[bytes]], bool]]
+    ) -> set[Name]:
+        """Replay the commands of keys, each with whether the source has just created it."""
+        requests: list[list[bytes]] = []
+        checks: list[tuple[Name, list[bytes], bool]] = []
+        for name, commands, is_new in work:
+            for index, command in enumerate(commands):
+                # Under a new key's name, the target may have a key of its own.
+                creates = is_new and not index
+                if not is_absolute(command):
+                    requests.append([b"UNLINK" if creates else b"PEXPIRETIME", name[1]])
+                requests.append(command)
+                checks.append((name, command, creates))
+        requests.append([b"TIME"])
+        wire = b"".join(map(encode_request, requests))
+        *replies, time = await self._loader.exchange(address, database, wire, len(requests))
+        if isinstance(time, ErrorReply):
+            return {name for name, _, _ in work}
+        now = int(time[0]) * 1000 + int(time[1]) // 1000
+        remaining = iter(replies)
+        stale = set()
+        for name, command, creates in checks:
+            first = next(remaining)
+            reply = first if is_absolute(command) else next(remaining)
+            if creates or is_absolute(command):
+                is_good = not isinstance(first, ErrorReply) and not isinstance(reply, ErrorReply)
+            else:
+                is_good = is_exact(command, first, reply, now, self.fields_expire)
+            if not is_good:
+                stale.add(name)
+        return stale
+
+    async def read(self, database: int, keys: Sequence[bytes]) -> dict[bytes, Record | None]:
+        """Return keys with their values and deadlines."""
+        found: dict[bytes, Record | None] = {}
+
+        async def read_share(share: tuple[tuple[Address, int], list[Name]]) -> None:
+            place, names = share
+            requests = [[word, key] for _, key in names for word in (b"DUMP", b"PEXPIRETIME")]
+            async with self.servers.pool.connected(*place) as connection:
+                replies: list[Reply] = await connection.pipeline(requests, DUMP_TIMEOUT_SECONDS)
+            for name, payload, deadline in zip(names, replies[::2], replies[1::2], strict=True):
+                found[name[1]] = decode(*name, payload, deadline)
+
+        names = [(database, key) for key in keys]
+        async with self._lock:
+            await self._loader.run(lambda: gather(read_share, self._group(names).items()))
+        return found
+
+    async def set_libraries(self, libraries: dict[bytes, bytes]) -> None:
+        """Load function libraries, and delete those that the migration loaded earlier."""
+
+        async def update(master: Master) -> None:
+            async with self.servers.pool.connected(master.address) as connection:
+                present = await read_libraries(connection)
+            gone = present.keys() & self.ledger.list_libraries() - libraries.keys()
+            changed = [name for name, code in libraries.items() if present.get(name) != code]
+            self.ledger.add([(LIBRARIES, name) for name in changed])
+            for name in gone:
+                await self._change_library(master, name, "DELETE", name)
+            for name in changed:
+                await self._change_library(master, name, "LOAD", "REPLACE", libraries[name])
+
+        async def update_all() -> None:
+            # The masters of a Sentrio cluster pass libraries on, so these calls must not race.
+            for master in self._loader.masters:
+                await update(master)
+
+        async with self._lock:
+            await self._loader.run(update_all)
+
+    async def _change_library(self, master: Master, name: bytes, *words: Word) -> None:
+        try:
+            await self.servers.pool.call(master.address, "FUNCTION", *words)
+        except ErrorReply as error:
+            if is_transient(error):
+                raise
+            if "not found" not in error.text:
+                raise Failed(
+                    f"{master.name} refuses the function library {name.decode()}: {error.text}. "
+                    "Delete or change it on one side, and run the command again."
+                ) from None
+
+    def _group(self, names: Iterable[Name]) -> dict[tuple[Address, int], list[Name]]:
+        """Group keys by master and database. Raises Unavailable."""
+        shares: dict[tuple[Address, int], list[Name]] = {}
+        for name in names:
+            owner = self._loader.find_owner(key_slot(name[1]))
+            shares.setdefault((owner, name[0]), []).append(name)
+        return shares
+
+    async def _unlink(self, names: Iterable[Name]) -> None:
+        batches: dict[int, Batch] = {}
+        for database, key in names:
+            batch = batches.get(database) or batches.setdefault(database, Batch(database))
+            batch.writes.append(Write(key_slot(key), encode_request([b"UNLINK", key]), 1, 0))
+        for batch in batches.values():
+            await self._send(batch, None)
+
+    async def _send(self, batch: Batch, meter: ProgressMeter | None) -> None:
+        self.fields_expire |= batch.has_expiring_elements
+        async with self._lock:
+            await self._loader.send(batch, meter)

@@ -1,0 +1,396 @@
+"""`sentrio migrate`, from real Redis and Valkey servers whose clients keep writing."""
+
+from __future__ import annotations
+
+import signal
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any, Final
+
+import pytest
+
+from sentrio.node.client.info import count_keys
+from sentrio.node.protocol.slots import key_slot
+from sentrio.testing import Cluster, Sentinels, Server, ServerProcess, wait_until
+from tests.background import Background
+from tests.conftest import (
+    StartServer,
+    require_newest,
+    require_oracle,
+    require_oracle_sentinel,
+    require_valkey,
+)
+from tests.migrations import LIMIT, Migration, read_data
+from tests.replicas import Traffic
+from tests.servers import node_command
+from tests.suites import long
+from tests.wire import Argument, Client, Closed, log_in
+
+QUICK_SYNC: Final = ("--repl-diskless-sync-delay", "0", "--save", "")
+IN_SYNC: Final = "Type `cutover`"
+LIBRARY: Final = "#!lua name={0}\nredis.register_function('{0}', function() return {1} end)"
+
+
+class Counter(Background):
+    """Increments counters and appends to lists, so that a lost or doubled write shows."""
+
+    def __init__(self, server: ServerProcess, tag: str = "") -> None:
+        super().__init__()
+        self.count = 0
+        self._server = server
+        self._tag = tag
+
+    def run(self) -> None:
+        with log_in(self._server) as client:
+            while not self.stopping.wait(0.002):
+                client("INCR", f"{self._tag}counter:{self.count % 7}")
+                client("RPUSH", f"{self._tag}log:{self.count % 7}", self.count)
+                self.count += 1
+
+    def await_more(self) -> None:
+        """Wait for some more writes."""
+        wanted = self.count + 50
+        wait_until(lambda: self.count >= wanted or self.has_failed, "writes", LIMIT)
+
+
+@pytest.fixture(scope="module")
+def shared_target() -> Iterator[Cluster]:
+    with Cluster.of([node_command()] * 3, "--cluster-databases", "16") as cluster:
+        yield cluster.form(3)
+
+
+@pytest.fixture
+def target(shared_target: Cluster) -> Cluster:
+    for node in shared_target.nodes:
+        node.call("FLUSHALL")
+        node.call("FUNCTION", "FLUSH")
+    return shared_target
+
+
+@pytest.fixture
+def source(start_oracle: StartServer) -> ServerProcess:
+    server = start_oracle(*QUICK_SYNC)
+    server.call("MSET", *(word for number in range(50) for word in (f"key:{number}", number)))
+    return server
+
+
+def send(server: ServerProcess, *requests: tuple[Argument, ...]) -> None:
+    """Send requests that must succeed, on one connection."""
+    with log_in(server) as client:
+        for request in requests:
+            assert not isinstance(reply := client(*request), Exception), (request, reply)
+
+
+def await_key(target: Cluster, key: str, value: str | None) -> None:
+    wait_until(lambda: target.master_of(key).call("GET", key) == value, f"the key {key}", LIMIT)
+
+
+def drop_short_lived(server: ServerProcess) -> None:
+    """Delete the keys that could expire during a comparison."""
+    with log_in(server) as client:
+        for database in count_keys(server.info("keyspace")):
+            client("SELECT", database)
+            keys: Any = client("KEYS", "*")
+            for key in keys:
+                left = client("PTTL", key)
+                if isinstance(left, int) and 0 <= left < 500_000:
+                    client("DEL", key)
+
+
+@pytest.mark.parametrize(
+    "find_command", [require_oracle, long(require_newest), long(require_valkey)]
+)
+def test_random_writes_arrive_exactly(
+    find_command: Callable[[], list[str]], target: Cluster, tmp_path: Path
+) -> None:
+    with ServerProcess(find_command(), *QUICK_SYNC) as source, Client(source) as client:
+        traffic = Traffic(client, 1)
+        traffic.run(1000)
+        send(source, ("FUNCTION", "LOAD", LIBRARY.format("old", 1)))
+        with Migration(tmp_path, source.endpoint, target[0].endpoint) as migration:
+            migration.expect(IN_SYNC)
+            for _ in range(40):
+                traffic.run(100)
+            send(
+                source,
+                ("FUNCTION", "DELETE", "old"),
+                ("FUNCTION", "LOAD", LIBRARY.format("new", 2)),
+                ("SADD", "left", 1, 2),
+                ("SADD", "right", 2, 3),
+                ("SUNIONSTORE", "both", "left", "right"),
+                ("SORT", "both", "STORE", "sorted"),
+                ("RENAME", "left", "renamed"),
+                ("COPY", "right", "copied", "DB", 5),
+                ("MOVE", "right", 6),
+                ("SET", "last", "write"),
+            )
+            drop_short_lived(source)
+            migration.cut_over()
+            assert read_data(target.nodes) == read_data([source])
+            document = migration.finish("done")
+    assert (document["method"], document["repaired"]) == ("psync", 0)
+    assert document["replayed"]
+    for node in target.nodes:
+        assert node.call("FCALL", "new", 0) == 2
+        assert node.call("FUNCTION", "LIST", "LIBRARYNAME", "old") == []
+
+
+@pytest.mark.parametrize("find_command", [require_newest, long(require_valkey)])
+def test_what_expires_on_the_target_before_its_extension_arrives_is_kept(
+    find_command: Callable[[], list[str]], target: Cluster, tmp_path: Path
+) -> None:
+    with (
+        ServerProcess(find_command(), *QUICK_SYNC) as source,
+        Migration(tmp_path, source.endpoint, target[0].endpoint) as migration,
+    ):
+        migration.expect(IN_SYNC)
+        migration.process.send_signal(signal.SIGSTOP)
+        send(
+            source,
+            ("MULTI",),  # Time stands still in a transaction, however slow the machine is.
+            ("SET", "lock", "mine", "PX", 1000),
+            ("PERSIST", "lock"),
+            ("SET", "hits", 5, "PX", 1000),
+            ("INCR", "hits"),
+            ("EXPIRE", "hits", 10_000),
+            ("HSET", "session", "user", 1, "token", 2, "visits", 3),
+            ("HPEXPIRE", "session", 1000, "FIELDS", 2, "token", "visits"),
+            ("HINCRBY", "session", "visits", 1),
+            ("HPERSIST", "session", "FIELDS", 2, "token", "visits"),
+            ("EXEC",),
+        )
+        deadline = int(time.time() * 1000) + 1000
+        wait_until(lambda: time.time() * 1000 > deadline, "the first deadlines", LIMIT)
+        migration.process.send_signal(signal.SIGCONT)
+        migration.finish("finish")
+        assert len(read_data([source])) == 3
+        assert read_data(target.nodes) == read_data([source])
+
+
+def test_a_large_key_is_not_read_again_for_each_change(
+    source: ServerProcess, target: Cluster, tmp_path: Path
+) -> None:
+    source.call("RPUSH", "queue", *(f"{number:0200}" for number in range(10_000)))
+    with Migration(tmp_path, source.endpoint, target[0].endpoint) as migration:
+        migration.expect(IN_SYNC)
+        send(source, ("RPUSH", "queue", "job"), ("LMOVE", "queue", "working", "LEFT", "RIGHT"))
+        assert migration.finish("finish")["refetched"] == 1  # the list `working`
+    assert read_data(target.nodes) == read_data([source])
+
+
+def test_only_keys_that_the_migration_wrote_are_removed(
+    source: ServerProcess, target: Cluster, tmp_path: Path
+) -> None:
+    for key in ("theirs", "list", "key:1"):
+        target.master_of(key).call("RPUSH", key, "kept")
+    theirs = {(0, b"theirs"): read_data(target.nodes)[0, b"theirs"]}
+    sides = tmp_path, source.endpoint, target[0].endpoint
+    with Migration(*sides) as migration:
+        assert "--replace" in migration.finish(code=4)["error"]
+    with Migration(*sides, "--replace") as migration:
+        migration.expect(IN_SYNC)
+        send(source, ("DEL", "theirs", "key:2"), ("RPUSH", "list", "new"), ("SET", "last", 1))
+        await_key(target, "last", "1")
+        assert read_data(target.nodes) == read_data([source]) | theirs
+        with Migration(*sides, "--replace") as second:
+            assert "already running" in second.finish(code=4)["error"]
+    send(source, ("DEL", "key:3", "list"))  # while the migration is dead
+    with Migration(*sides, "--replace") as migration:
+        migration.expect(IN_SYNC)
+        assert read_data(target.nodes) == read_data([source]) | theirs
+        source.call("SWAPDB", 0, 2)
+        migration.expect("SWAPDB. Copying again")
+        migration.expect(IN_SYNC)
+        migration.finish("finish")
+    assert read_data(target.nodes) == read_data([source]) | theirs
+    assert not list(tmp_path.glob("migrate-*"))
+
+
+def test_a_broken_connection_resumes_and_an_emptied_source_is_not_followed(
+    source: ServerProcess, target: Cluster, tmp_path: Path
+) -> None:
+    with Migration(tmp_path, source.endpoint, target[0].endpoint) as migration:
+        migration.expect(IN_SYNC)
+        with Counter(source) as counter:
+            counter.await_more()
+            assert source.call("CLIENT", "KILL", "TYPE", "replica") == 1
+            counter.await_more()
+        source.call("SET", "last", 1)
+        await_key(target, "last", "1")
+        data = read_data([source])
+        assert source.info("stats")["sync_full"] == "1"
+        source.kill()
+        source.start()
+        assert "The target keeps its copy" in migration.finish(code=1)["error"]
+    assert read_data(target.nodes) == data
+
+
+def test_the_source_stays_paused_until_the_operator_confirms(
+    source: ServerProcess, target: Cluster, tmp_path: Path
+) -> None:
+    with Migration(tmp_path, source.endpoint, target[0].endpoint) as migration:
+        migration.expect(IN_SYNC)
+        migration.cut_over()
+        with Client(source) as late:
+            late.send("SET", "late", "write")
+            wait_until(lambda: "cmd=set" in source.call("CLIENT", "LIST"), "the write", LIMIT)
+            migration.finish("done")
+            with pytest.raises((Closed, ConnectionResetError)):
+                late.read()
+    assert source.call("GET", "late") is None
+    assert source.call("SET", "free", "again") == "OK"
+
+
+def test_a_cutover_fails_if_the_pause_was_interrupted(
+    source: ServerProcess, target: Cluster, tmp_path: Path
+) -> None:
+    sides = tmp_path, source.endpoint, target[0].endpoint
+    with Migration(*sides) as migration:
+        migration.expect(IN_SYNC)
+        migration.cut_over()
+        send(
+            source,
+            ("CLIENT", "UNPAUSE"),
+            ("SET", "lost", "write"),
+            ("CLIENT", "PAUSE", 100_000, "WRITE"),
+        )
+        assert "has ended early" in migration.finish("done", code=1)["error"]
+    with Migration(*sides, "--replace") as migration:
+        assert "told the clients to move" in migration.finish(code=4)["error"]
+
+
+def test_a_cutover_is_called_off_at_max_pause_and_can_be_aborted(
+    source: ServerProcess, target: Cluster, tmp_path: Path
+) -> None:
+    sides = tmp_path, source.endpoint, target[0].endpoint
+    with Migration(*sides, "--cutover", "--max-pause", "0.000001") as migration:
+        assert "called off" in migration.finish(code=1)["error"]
+    assert source.call("SET", "free", "again") == "OK"
+    with Migration(*sides, "--cutover", "--switch-command", "false") as migration:
+        migration.expect("exit code 1")
+        migration.finish("abort", code=5)
+    assert source.call("SET", "free", "still") == "OK"
+
+
+def test_a_failover_of_the_target_doubles_no_write(source: ServerProcess, tmp_path: Path) -> None:
+    with (
+        Cluster(shards=1, replicas=2) as target,
+        Migration(tmp_path, source.endpoint, target[0].endpoint) as migration,
+    ):
+        migration.expect(IN_SYNC)
+        with Counter(source) as counter:
+            counter.await_more()
+            former = target.masters[0]
+            former.kill()
+            others = [node for node in target.nodes if node is not former]
+
+            def list_masters() -> list[ServerProcess]:
+                return [node for node in others if node.call("ROLE")[0] == "master"]
+
+            wait_until(list_masters, "a new master", LIMIT)
+            counter.await_more()
+        assert migration.finish("finish")["repaired"] == 0
+        assert read_data(list_masters()) == read_data([source])
+
+
+def test_a_failover_behind_sentinels_is_followed(target: Cluster, tmp_path: Path) -> None:
+    with Sentinels.of([require_oracle()] * 2, *QUICK_SYNC) as shop:
+        shop.form().monitor([require_oracle_sentinel()])
+        former, replica = shop.nodes
+        (sentinel,) = shop.sentinels
+        send(former, ("SET", "before", 1), ("WAIT", 1, 0))
+        with Migration(tmp_path, sentinel.endpoint, target[0].endpoint) as migration:
+            migration.expect(IN_SYNC)
+            shop.failover()
+            with Counter(replica) as counter:
+                counter.await_more()
+            replica.call("SET", "last", 1)
+            await_key(target, "last", "1")
+            migration.finish("finish")
+        assert read_data(target.nodes) == read_data([replica])
+
+
+def test_a_cluster_that_flushes_a_shard_and_moves_a_slot(target: Cluster, tmp_path: Path) -> None:
+    with Cluster.of([require_oracle()] * 2, *QUICK_SYNC) as source:
+        first, second = source.form(2).nodes
+        for key in (f"key:{number}" for number in range(40)):
+            source.master_of(key).call("SET", key, "value")
+        with Migration(tmp_path, first.endpoint, target[0].endpoint) as migration:
+            migration.expect(IN_SYNC)
+            first.call("FLUSHALL")
+            migration.expect("FLUSHALL. Copying again")
+            migration.expect(IN_SYNC)
+            assert read_data(target.nodes) == read_data(source.nodes) != {}
+            moving = second.call("RANDOMKEY")
+            source.reshard([key_slot(moving.encode())], first)
+            migration.expect("moving slots. Copying again")
+            migration.expect(IN_SYNC)
+            first.call("APPEND", moving, " after the move")
+            migration.finish("cutover\ndone")
+        assert read_data(target.nodes) == read_data(source.nodes)
+
+
+def test_without_psync_changes_are_followed_by_notifications(
+    source: ServerProcess, target: Cluster, tmp_path: Path
+) -> None:
+    source.call("ACL", "SETUSER", "mover", "on", ">word", "~*", "&*", "+@all", "-psync", "-sync")
+    sides = tmp_path, f"redis://mover:word@{source.endpoint}", target[0].endpoint
+    with Migration(*sides) as migration:
+        assert "notify-keyspace-events" in migration.finish(code=4)["error"]
+    source.call("CONFIG", "SET", "notify-keyspace-events", "EA")
+    with Migration(*sides, "--verify-all") as migration:
+        with Counter(source) as counter:
+            migration.expect("Changes that cause no notification are missed")
+            migration.expect(IN_SYNC)
+            source.call("FLUSHDB")
+            migration.expect("Copying again")
+            migration.expect(IN_SYNC)
+            counter.await_more()
+        send(source, ("MOVE", "log:1", 3), ("EXPIRE", "log:2", 10_000), ("DEL", "log:3"))
+        document = migration.finish("cutover\ndone")
+    assert document["method"] == "scan"
+    assert read_data(target.nodes) == read_data([source])
+
+
+def test_verification_repairs_a_key_that_differs(
+    source: ServerProcess, target: Cluster, tmp_path: Path
+) -> None:
+    """The source replicates nothing of this script, so only the comparison can find its write."""
+    target[0].call("CLIENT", "PAUSE", 600_000, "WRITE")  # It holds the copy up.
+    with Migration(tmp_path, source.endpoint, target[0].endpoint) as migration:
+        try:
+            migration.expect("Checking: ")
+            source.call("EVAL", "redis.set_repl(redis.REPL_NONE) redis.call('INCR', 'key:1')", 0)
+        finally:
+            target[0].call("CLIENT", "UNPAUSE")
+        assert migration.finish("finish")["repaired"] == 1
+    assert read_data(target.nodes) == read_data([source])
+
+
+def test_each_side_has_its_own_tls_and_login(tmp_path: Path) -> None:
+    with (
+        Server(password="old", tls=True) as source,
+        Cluster(shards=2, replicas=0, sentinels=0, password="new", tls=True) as target,
+    ):
+        source.nodes[0].call("SET", "key", "value")
+        urls = source.url, target.access.make_url(target[0].port)
+        with Migration(tmp_path, *urls, "--cutover", "--switch-command", "true") as migration:
+            assert migration.finish()["keys"] == 1
+        assert target.master_of("key").call("GET", "key") == "value"
+
+
+def test_what_cannot_be_carried_over_is_reported_before_any_write(
+    node: ServerProcess, tmp_path: Path
+) -> None:
+    with ServerProcess(require_newest(), *QUICK_SYNC, "--databases", "32") as source:
+        send(source, ("SET", "string", "x"), ("ARSET", "array", 0, "x"), ("ACL", "SETUSER", "shop"))
+        sides = tmp_path, source.endpoint, node.endpoint
+        with Migration(*sides) as migration:
+            assert "'array' (array)" in migration.finish(code=4)["error"]
+            assert "the users shop" in migration.output
+            assert "the target lacks: arset" in migration.output
+        send(source, ("DEL", "array"), ("SELECT", 20), ("SET", "far", "away"))
+        with Migration(*sides, "--dry-run") as migration:
+            assert "`databases 21`" in migration.finish(code=4)["error"]
+    assert node.call("DBSIZE") == 0
