@@ -31,10 +31,11 @@ class Migration:
     def __init__(self, journal: Path, source: str, target: str, *options: str) -> None:
         self._log = Path(tempfile.mkstemp(dir=journal)[1])
         self._position = 0
-        words = ["migrate", source, target, "--yes", "--json", "--journal", str(journal), *options]
+        words = ["migrate", source, target, "--yes", "--json", "--journal", str(journal)]
+        words += ["--timeout", str(scale_timeout(5)), *options]
         with self._log.open("wb") as log:
             self.process = subprocess.Popen(
-                [*SENTRIO, *words, "--timeout", str(scale_timeout(5))],
+                [*SENTRIO, *words],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=log,

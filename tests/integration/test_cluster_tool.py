@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from sentrio.node.client.connection import AsyncConnection
-from sentrio.testing import SENTRIO, ClusterNode, Server, scale_timeout, wait_until
+from sentrio.testing import SENTRIO, ClusterNode, scale_timeout, wait_until
 from tests.clusters import (
     Books,
     Outcome,

@@ -22,7 +22,7 @@ from tests.conftest import (
     require_valkey,
 )
 from tests.migrations import LIMIT, Migration, read_data
-from tests.replicas import Traffic
+from tests.replicas import Traffic, stopped
 from tests.servers import node_command
 from tests.suites import long
 from tests.wire import Argument, Client, Closed, log_in
@@ -105,13 +105,31 @@ def test_random_writes_arrive_exactly(
     find_command: Callable[[], list[str]], target: Cluster, tmp_path: Path
 ) -> None:
     with ServerProcess(find_command(), *QUICK_SYNC) as source, Client(source) as client:
+        # These would make the migration copy everything again, and so hide its mistakes.
+        source.call("ACL", "SETUSER", "default", "-swapdb", "-flushdb")
+        source.call("XGROUP", "CREATE", "events", "group", 0, "MKSTREAM")
         traffic = Traffic(client, 1)
         traffic.run(1000)
         send(source, ("FUNCTION", "LOAD", LIBRARY.format("old", 1)))
         with Migration(tmp_path, source.endpoint, target[0].endpoint) as migration:
             migration.expect(IN_SYNC)
-            for _ in range(40):
-                traffic.run(100)
+            for number in range(40):
+                traffic.run(50)
+                send(
+                    source,
+                    ("XADD", "events", "MAXLEN", "~", 10, "*", "number", number),
+                    (
+                        "XREADGROUP",
+                        "GROUP",
+                        "group",
+                        f"worker{number % 3}",
+                        "STREAMS",
+                        "events",
+                        ">",
+                    ),
+                    ("SET", "round", number),
+                )
+                await_key(target, "round", str(number))
             send(
                 source,
                 ("FUNCTION", "DELETE", "old"),
@@ -128,9 +146,11 @@ def test_random_writes_arrive_exactly(
             drop_short_lived(source)
             migration.cut_over()
             assert read_data(target.nodes) == read_data([source])
+            pending = "XPENDING", "events", "group"
+            assert target.master_of("events").call(*pending) == source.call(*pending)
             document = migration.finish("done")
-    assert (document["method"], document["repaired"]) == ("psync", 0)
-    assert document["replayed"]
+    assert (document["method"], document["copies"], document["repaired"]) == ("psync", 1, 0)
+    assert document["replayed"] > 500
     for node in target.nodes:
         assert node.call("FCALL", "new", 0) == 2
         assert node.call("FUNCTION", "LIST", "LIBRARYNAME", "old") == []
@@ -260,6 +280,7 @@ def test_a_cutover_fails_if_the_pause_was_interrupted(
         assert "told the clients to move" in migration.finish(code=4)["error"]
 
 
+@pytest.mark.long
 def test_a_cutover_is_called_off_at_max_pause_and_can_be_aborted(
     source: ServerProcess, target: Cluster, tmp_path: Path
 ) -> None:
@@ -294,6 +315,43 @@ def test_a_failover_of_the_target_doubles_no_write(source: ServerProcess, tmp_pa
         assert read_data(list_masters()) == read_data([source])
 
 
+def test_a_write_whose_reply_is_late_is_not_doubled(
+    source: ServerProcess, start_node: StartServer, tmp_path: Path
+) -> None:
+    target = start_node()
+    with Migration(tmp_path, source.endpoint, target.endpoint, "--timeout", "2") as migration:
+        migration.expect(IN_SYNC)
+        with stopped(target):
+            source.call("INCR", "key:1")
+            migration.expect("no answer")
+        migration.finish("finish")
+    assert read_data([target]) == read_data([source])
+
+
+def test_changes_are_received_while_the_copy_waits(
+    source: ServerProcess, start_node: StartServer, tmp_path: Path
+) -> None:
+    target = start_node()
+    target.call("CLIENT", "PAUSE", 600_000, "WRITE")
+    source.call("CONFIG", "SET", "client-output-buffer-limit", "replica 2mb 0 0")
+    with Migration(tmp_path, source.endpoint, target.endpoint) as migration:
+        migration.expect("Checking: ")
+        for number in range(40):
+            source.call("SET", "large", f"{number:0500000}")
+            wait_until(
+                lambda: (
+                    " oll=0 " in (line := source.call("CLIENT", "LIST", "TYPE", "replica"))
+                    or " oll=1 " in line
+                ),
+                "an empty buffer",
+                LIMIT,
+            )
+        target.call("CLIENT", "UNPAUSE")
+        assert migration.finish("finish")["copies"] == 1
+    assert read_data([target]) == read_data([source])
+
+
+@pytest.mark.long
 def test_a_failover_behind_sentinels_is_followed(target: Cluster, tmp_path: Path) -> None:
     with Sentinels.of([require_oracle()] * 2, *QUICK_SYNC) as shop:
         shop.form().monitor([require_oracle_sentinel()])

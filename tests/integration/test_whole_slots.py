@@ -16,7 +16,7 @@ from sentrio.cluster.operator.deployment.slot_jobs import REDIS, VALKEY
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import SENTRIO, ClusterNode, scale_timeout, wait_until
 from tests.clusters import Books, nodes_running, plant, requiring_password, run_tool
-from tests.conftest import StartServer, require_newest, require_valkey
+from tests.conftest import require_newest, require_valkey
 from tests.servers import node_command
 from tests.tags import tags_of
 from tests.wire import OK, Client, call

@@ -11,7 +11,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from sentrio.cluster.operator.cli.options import ADDRESS, F, add_options, common_options, take_network
+from sentrio.cluster.operator.cli.options import (
+    ADDRESS,
+    F,
+    add_options,
+    common_options,
+    take_network,
+)
 from sentrio.cluster.operator.tool.backup import DEFAULT_STALL_TIMEOUT_SECONDS
 from sentrio.cluster.operator.tool.options import confirmation_options, journal_option
 from sentrio.help import CliCommand
@@ -137,7 +143,9 @@ def migrate(source: Address, target: Address, folder: Path | None, **options: An
     from sentrio.cluster.operator.tool import journal
     from sentrio.cluster.operator.tool.migration import migrating
 
-    if not options["follow"] and any(options[n] for n in ("cutover", "switch_command", "verify_all")):
+    if not options["follow"] and any(
+        options[n] for n in ("cutover", "switch_command", "verify_all")
+    ):
         raise click.UsageError("--cutover, --switch-command and --verify-all need --follow.")
     source_pool = _open_source(source, options)
     runner = CommandRunner(options, target)

@@ -255,7 +255,9 @@ class ReplicationFeed(Feed):
         return [
             (position, change)
             for position, number, argv, known in commands
-            for change in (list_written_keys(number, argv, next(answers)) if known is None else known)
+            for change in (
+                list_written_keys(number, argv, next(answers)) if known is None else known
+            )
         ]
 
 

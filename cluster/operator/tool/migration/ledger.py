@@ -23,6 +23,7 @@ SCHEMA: Final = """
     PRAGMA locking_mode = EXCLUSIVE;
     PRAGMA journal_mode = WAL;
     PRAGMA synchronous = NORMAL;
+    PRAGMA temp_store = FILE;
     CREATE TABLE IF NOT EXISTS targets (id TEXT PRIMARY KEY);
     CREATE TABLE IF NOT EXISTS batches (db INTEGER, names BLOB);
     CREATE TABLE IF NOT EXISTS names (db INTEGER, key BLOB, PRIMARY KEY (db, key)) WITHOUT ROWID;
@@ -36,7 +37,7 @@ class Ledger:
     """
 
     def __init__(self, path: Path) -> None:
-        self._file = sqlite3.connect(path, timeout=0)
+        self._file = sqlite3.connect(path, timeout=0, check_same_thread=False)
         try:
             self._file.executescript(SCHEMA)
         except sqlite3.OperationalError as error:
@@ -69,16 +70,20 @@ class Ledger:
         with self._file:
             self._file.executemany("INSERT INTO batches VALUES (?, ?)", rows)
 
-    def index(self) -> bool:
-        """Index some of the appended keys. Return False if none were left."""
-        row = self._file.execute("SELECT rowid, db, names FROM batches LIMIT 1").fetchone()
-        if row is None:
-            return False
+    def index(self) -> None:
+        """Index the appended keys. This takes long, and may run in another thread.
+
+        SQLite sorts them in temporary files first, since inserting in random order would write one
+        page for each key.
+        """
         with self._file:
-            insertion = f"INSERT OR IGNORE INTO names VALUES ({row[1]:d}, ?)"
-            self._file.executemany(insertion, zip(sorted(marshal.loads(row[2]))))
-            self._file.execute("DELETE FROM batches WHERE rowid = ?", row[:1])
-        return True
+            self._file.execute("CREATE TEMP TABLE unsorted (db INTEGER, key BLOB)")
+            for database, names in self._file.execute("SELECT db, names FROM batches"):
+                insertion = f"INSERT INTO unsorted VALUES ({database:d}, ?)"
+                self._file.executemany(insertion, zip(marshal.loads(names)))
+            self._file.execute("INSERT OR IGNORE INTO names SELECT * FROM unsorted ORDER BY 1, 2")
+            self._file.execute("DELETE FROM batches")
+        self._file.execute("DROP TABLE unsorted")
 
     def has(self, name: Name) -> bool:
         """Return whether the migration has written a key."""

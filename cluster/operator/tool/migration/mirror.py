@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 import trio
 
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.tool.backup.attempts import Unavailable, gather, retry
 from sentrio.cluster.operator.tool.backup.batching import Batch, BatchBuilder, KeyFilter
 from sentrio.cluster.operator.tool.backup.preflight import check_target
@@ -29,10 +29,13 @@ from sentrio.cluster.operator.tool.migration.source import (
 from sentrio.cluster.operator.tool.migration.target import Target
 from sentrio.node.client.info import count_keys, parse_info, parse_subfields
 from sentrio.node.protocol.slots import key_slot
+from sentrio.node.rdb.reader import Record
 
 T = TypeVar("T")
 
 SURVEY_INTERVAL_SECONDS: Final = 1.0
+BUSY_FEED_BYTES: Final = 8 << 10
+MAX_YIELD_SECONDS: Final = 0.1
 SILENT_COMMANDS: Final = ("flushall", "flushdb", "swapdb")
 """The commands that change keys without a notification."""
 
@@ -77,8 +80,7 @@ class Mirror:
         finally:
             for feed in self.feeds:
                 feed.queue.close()
-            for path in folder.glob("snapshot-*.rdb"):
-                path.unlink()
+            _remove_snapshots(folder)
 
     async def retry(self, attempt: Callable[[], Awaitable[T]]) -> T:
         """Call ``attempt`` until it raises no transient error."""
@@ -114,8 +116,7 @@ class Mirror:
 
     async def follow(self) -> None:
         """Apply the feeds, without end."""
-        while self.target.ledger.index():
-            await trio.lowlevel.checkpoint()
+        await self.target.index_ledger()
         while True:
             has_data = trio.Event()
             for feed in self.feeds:
@@ -126,7 +127,8 @@ class Mirror:
                     await self._apply(feed)
                 self._has_progressed.set()
                 self._has_progressed = trio.Event()
-            await (trio.lowlevel.checkpoint() if busy else has_data.wait())
+            if not busy:
+                await has_data.wait()
 
     async def catch_up(self, feeds: Iterable[Feed] | None = None) -> None:
         """Return when the target has all writes that the source had executed before the call."""
@@ -152,7 +154,6 @@ class Mirror:
         if is_resharding(masters) or [master.slots for master in masters] != slots:
             raise CopyAgain("The source is moving slots")
         for feed, master in zip(self.feeds, masters, strict=True):
-            _check_successor(feed.candidate, master)
             feed.candidate = master
         await self.retry(self._check_silent_commands)
         return masters
@@ -181,7 +182,9 @@ class Mirror:
 
         return await self.retry(attempt)
 
-    async def _scan_step(self, feed: Feed, database: int, cursor: bytes) -> tuple[bytes, list[bytes]]:
+    async def _scan_step(
+        self, feed: Feed, database: int, cursor: bytes
+    ) -> tuple[bytes, list[bytes]]:
         return await self.source.scan(feed.master.address, database, cursor)
 
     async def _find_settled_masters(self) -> list[Master]:
@@ -220,12 +223,25 @@ class Mirror:
         try:
             with self._display.progress("Checking", 0, sum(m.keys for m in sources)) as meter:
                 for file in files.values():
-                    await file.verify(meter)
+                    async for records in self._read_snapshot(file):
+                        file.inventory.add(records)
+                        meter.add(keys=len(records))
         except Refused as error:
             await check_types(self.source, sources, pool, masters)  # It names the keys and types.
             raise Refused(f"{error}. With --scan, only the keys are read.") from None
         await self.retry(partial(check_target, pool, masters, Contents(None, [*files.values()])))
         return files
+
+    async def _read_snapshot(self, file: RdbFile) -> AsyncIterator[list[Record]]:
+        """Yield a file's records. While many changes arrive, the feeds get half of the time."""
+        spooled = 0
+        began = trio.current_time()
+        for records in file.read():
+            yield records
+            before, spooled = spooled, sum(feed.queue.size for feed in self.feeds)
+            is_busy = spooled - before >= BUSY_FEED_BYTES
+            await trio.sleep(min(trio.current_time() - began, MAX_YIELD_SECONDS) * is_busy)
+            began = trio.current_time()
 
     async def _read_all(
         self,
@@ -235,10 +251,9 @@ class Mirror:
         batches: trio.MemorySendChannel[Batch],
     ) -> None:
         if file:
-            for records in file.read():
+            async for records in self._read_snapshot(file):
                 for batch in builder.add(records):
                     await batches.send(batch)
-                await trio.lowlevel.checkpoint()
             file.path.unlink()
         else:
             async for database, keys in self.scan(feed):
@@ -290,12 +305,6 @@ class Mirror:
         self.refetched += len(names)
 
 
-def _check_successor(former: Master, master: Master) -> None:
-    """Raise Failed if a master has come back without its data, which the target may still have."""
-    is_unrelated = former.history not in (master.history, master.info.get("master_replid2"))
-    if is_unrelated and master.keys < former.keys // 2:
-        raise Failed(
-            f"{master.name} has restarted or replaced a master, and has only {master.keys} of its "
-            f"{former.keys} keys. The target keeps its copy. To replace that copy by what the "
-            "source has now, run the command again."
-        )
+def _remove_snapshots(folder: Path) -> None:
+    for path in folder.glob("snapshot-*.rdb"):
+        path.unlink()

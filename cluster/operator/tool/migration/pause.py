@@ -54,7 +54,7 @@ class SourcePause:
             await canary.call(*_make_pause(seconds))
             await canary.send(*CANARY)
             with trio.move_on_after(self._pool.timeout):
-                while not await self._is_canary_blocked(master):
+                while not await self._is_canary_blocked(master):  # noqa: ASYNC110
                     await trio.sleep(POLL_INTERVAL_SECONDS)
                 return
             raise PauseBroken(

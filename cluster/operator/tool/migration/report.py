@@ -106,7 +106,7 @@ async def report(
     display.say(f"Not carried over: {'; '.join(left)}.")
     if used and isinstance(known, list):
         if unknown := [name for name, entry in zip(used, known, strict=True) if entry is None]:
-            display.warn(f"The source's clients use commands that the target lacks: {', '.join(unknown)}.")
+            display.warn(f"Clients use commands that the target lacks: {', '.join(unknown)}.")
     if isinstance(here, list) and isinstance(there, list):
         if (difference := abs(int(here[0]) - int(there[0]))) > MAX_CLOCK_DIFFERENCE_SECONDS:
             display.warn(f"The two clocks differ by {difference} s, and so will the keys' TTLs.")

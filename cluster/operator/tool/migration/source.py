@@ -50,6 +50,7 @@ class Source:
         self.pool = pool
         self._servers = servers
         self._sentinels = sentinels
+        self._masters: dict[int, Master] = {}  # of the last survey, by their slots
 
     @classmethod
     async def connect(cls, pool: NodePool, name: str, sentinel_password: str) -> Source:
@@ -74,7 +75,7 @@ class Source:
         return self._servers.reachable
 
     async def find_masters(self) -> list[Master]:
-        """Return the masters that have slots, in the order of their slots."""
+        """Return the masters that have slots, in the order of their slots. Raises Failed, too."""
         if self._sentinels and not self._servers.is_cluster:
             # After a failover, the former master may call itself a master for some time.
             self.pool.entry = await self._sentinels.ask()
@@ -83,6 +84,8 @@ class Source:
         for master in masters:
             if master.is_replica:
                 raise Unavailable(f"{master.name} is no longer a master")
+            _check_successor(self._masters.get(master.slots, master), master)
+        self._masters = {master.slots: master for master in masters}
         return masters
 
     async def read_libraries(self, masters: Sequence[Master]) -> dict[bytes, bytes]:
@@ -161,6 +164,16 @@ def is_resharding(masters: Sequence[Master]) -> bool:
     """Return whether a slot is moving key by key."""
     lines = [master.member.me for master in masters if master.member]
     return any(line.migrating or line.importing for line in lines)
+
+
+def _check_successor(former: Master, master: Master) -> None:
+    """Raise Failed if a master has come back without its data, which the target may still have."""
+    if former.info.get("run_id") != master.info.get("run_id") and master.keys < former.keys // 2:
+        raise Failed(
+            f"{master.name} has restarted or replaced a master, and has only {master.keys} of its "
+            f"{former.keys} keys. The target keeps its copy. To replace that copy by what the "
+            "source has now, run the command again."
+        )
 
 
 class _Sentinels:

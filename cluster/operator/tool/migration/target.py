@@ -39,14 +39,26 @@ class Target:
         self.fields_expire = False
         self._loader = Loader(servers, (), stall_timeout, display)
         self._builder = BatchBuilder(TYPES, KeyFilter(ALL_SLOTS), 0)
-        self._lock = trio.Lock()  # A loader serves one task at a time.
+        self._lock = trio.Lock()  # The loader and the ledger serve one task at a time.
+        self._evicted: dict[str, int] = {}  # the last count of each master, by replication ID
+        self._display = display
 
     async def survey(self) -> list[Master]:
         """Return the masters. Raises WritesLost after a failover that may have lost writes."""
         async with self._lock:
             await self._loader.run(self._loader.find_masters)
-        self.ledger.add_ids(self.servers.ids)
+            self.ledger.add_ids(self.servers.ids)
+        for master in self._loader.masters:
+            count = master.evicted_keys - self._evicted.get(master.history, master.evicted_keys)
+            self._evicted[master.history] = master.evicted_keys
+            if count > 0:
+                self._display.warn(f"{master.name} has evicted {count} keys. Check `maxmemory`.")
         return self._loader.masters
+
+    async def index_ledger(self) -> None:
+        """Prepare the ledger for :meth:`replay` and :meth:`replace`, while the feeds go on."""
+        async with self._lock:
+            await trio.to_thread.run_sync(self.ledger.index)
 
     def accept_masters(self) -> None:
         """Take the current masters as they are, since everything will be written again."""
