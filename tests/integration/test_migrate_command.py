@@ -12,7 +12,7 @@ import pytest
 
 from sentrio.node.client.info import count_keys
 from sentrio.node.protocol.slots import key_slot
-from sentrio.testing import Cluster, Sentinels, Server, ServerProcess, wait_until
+from sentrio.testing import Cluster, Sentinels, Server, ServerProcess, scale_timeout, wait_until
 from tests.background import Background
 from tests.conftest import (
     StartServer,
@@ -325,6 +325,8 @@ def test_a_write_whose_reply_is_late_is_not_doubled(
             source.call("INCR", "key:1")
             migration.expect("no answer")
         migration.finish("finish")
+    # The connections that had timed out were fenced.
+    assert "cmdstat_client|kill" in target.info("commandstats")
     assert read_data([target]) == read_data([source])
 
 
@@ -367,6 +369,20 @@ def test_a_failover_behind_sentinels_is_followed(target: Cluster, tmp_path: Path
             await_key(target, "last", "1")
             migration.finish("finish")
         assert read_data(target.nodes) == read_data([replica])
+
+
+@pytest.mark.long
+def test_sentinels_do_not_take_a_paused_master_for_dead(target: Cluster, tmp_path: Path) -> None:
+    down_after = scale_timeout(3)
+    with Sentinels.of([require_oracle()] * 2, *QUICK_SYNC) as shop:
+        shop.form().monitor([require_oracle_sentinel()], down_after_ms=round(1000 * down_after))
+        (sentinel,) = shop.sentinels
+        with Migration(tmp_path, sentinel.endpoint, target[0].endpoint, "--cutover") as migration:
+            migration.expect("then type `done`")
+            end = time.monotonic() + 3 * down_after
+            wait_until(lambda: time.monotonic() > end, "a long pause", LIMIT)
+            migration.finish("done")
+        assert "+sdown master" not in sentinel.log
 
 
 def test_a_cluster_that_flushes_a_shard_and_moves_a_slot(target: Cluster, tmp_path: Path) -> None:

@@ -27,7 +27,7 @@ from sentrio.cluster.operator.tool.migration import report
 from sentrio.cluster.operator.tool.migration.changes import CopyAgain
 from sentrio.cluster.operator.tool.migration.comparison import check_counts, compare
 from sentrio.cluster.operator.tool.migration.ledger import Ledger
-from sentrio.cluster.operator.tool.migration.mirror import SURVEY_INTERVAL_SECONDS, Mirror
+from sentrio.cluster.operator.tool.migration.mirror import Mirror
 from sentrio.cluster.operator.tool.migration.pause import PauseBroken, SourcePause
 from sentrio.cluster.operator.tool.migration.source import Source
 from sentrio.cluster.operator.tool.migration.target import Target
@@ -35,6 +35,7 @@ from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply, Unreachable
 
 LAG_INTERVAL_SECONDS: Final = 5.0
+PAUSE_CHECK_INTERVAL_SECONDS: Final = 0.5
 CUTOVER_MARKER: Final = "cutover"
 """The file that says that clients may have written to the target, so that nothing is removed."""
 
@@ -319,7 +320,8 @@ class _Migration:
 
     async def _watch_pause(self, pause: SourcePause) -> None:
         while True:
-            await trio.sleep(SURVEY_INTERVAL_SECONDS)
+            await pause.unblock_sentinels()
+            await trio.sleep(PAUSE_CHECK_INTERVAL_SECONDS)
             await retry(pause.check, self._request.stall_timeout, self._display)
 
     async def _release(self, *, disconnect: bool = False) -> None:

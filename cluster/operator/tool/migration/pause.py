@@ -81,6 +81,23 @@ class SourcePause:
         if [(each.history, each.slots) for each in await self._source.find_masters()] != before:
             raise PauseBroken("The source has failed over or moved slots during the pause")
 
+    async def unblock_sentinels(self) -> None:
+        """Disconnect the sentinels that wait at a paused server, so that they start no failover.
+
+        The pause holds back a sentinel's hello message, and with it all its later PINGs. A new
+        connection begins with a PING.
+        """
+
+        async def unblock(address: Address) -> None:
+            with suppress(ErrorReply, Unreachable):
+                listing = await self._pool.call(address, "CLIENT", "LIST", "TYPE", "normal")
+                for line in listing.splitlines():
+                    if b" name=sentinel-" in line and b"b" in (fields := _parse(line))[b"flags"]:
+                        await self._pool.call(address, "CLIENT", "KILL", "ID", fields[b"id"])
+
+        if not self._masters[0].member:
+            await gather(unblock, [self._masters[0].address, *self._replicas])
+
     async def end(self, *, disconnect: bool = False) -> list[Address]:
         """Let the source write again. Return the servers that could not be told.
 
@@ -107,8 +124,7 @@ class SourcePause:
     async def _is_canary_blocked(self, master: Master) -> bool:
         request: Request = ["CLIENT", "LIST", "ID", self._ids[master.address]]
         (reply,) = await self._pool.send_repeatable(master.address, [request])
-        fields = dict(word.partition(b"=")[::2] for word in raise_if_error(reply).split())
-        return b"b" in fields.get(b"flags", b"")
+        return b"b" in _parse(raise_if_error(reply)).get(b"flags", b"")
 
     async def _try(self, address: Address, requests: Sequence[Request]) -> bool:
         """Send requests up to the first that fails. Return whether all have succeeded."""
@@ -117,6 +133,11 @@ class SourcePause:
                 raise_if_error(*await self._pool.send_repeatable(address, [request]))
             return True
         return False
+
+
+def _parse(line: bytes) -> dict[bytes, bytes]:
+    """Return the fields of a line of CLIENT LIST."""
+    return dict(word.partition(b"=")[::2] for word in line.split())
 
 
 def _make_pause(seconds: float) -> Request:
