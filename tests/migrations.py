@@ -32,7 +32,7 @@ class Migration:
         self._log = Path(tempfile.mkstemp(dir=journal)[1])
         self._position = 0
         words = ["migrate", source, target, "--yes", "--json", "--journal", str(journal)]
-        words += ["--timeout", str(scale_timeout(5)), *options]
+        words += ["--timeout", str(scale_timeout(5)), "--max-pause", str(LIMIT), *options]
         with self._log.open("wb") as log:
             self.process = subprocess.Popen(
                 [*SENTRIO, *words],

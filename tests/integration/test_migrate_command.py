@@ -5,13 +5,23 @@ from __future__ import annotations
 import signal
 import time
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any, Final
 
 import pytest
+import trio
 
+from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.tool.backup.loader import Loader
+from sentrio.cluster.operator.tool.backup.servers import Servers
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import encode_requests
 from sentrio.node.client.info import count_keys
+from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import key_slot
+from sentrio.node.system.network import SystemNetwork, socket_of
 from sentrio.testing import Cluster, Sentinels, Server, ServerProcess, scale_timeout, wait_until
 from tests.background import Background
 from tests.conftest import (
@@ -319,15 +329,42 @@ def test_a_write_whose_reply_is_late_is_not_doubled(
     source: ServerProcess, start_node: StartServer, tmp_path: Path
 ) -> None:
     target = start_node()
-    with Migration(tmp_path, source.endpoint, target.endpoint, "--timeout", "2") as migration:
+    timeout = "--timeout", str(scale_timeout(2))
+    with Migration(tmp_path, source.endpoint, target.endpoint, *timeout) as migration:
         migration.expect(IN_SYNC)
         with stopped(target):
             source.call("INCR", "key:1")
             migration.expect("no answer")
         migration.finish("finish")
-    # The connections that had timed out were fenced.
-    assert "cmdstat_client|kill" in target.info("commandstats")
     assert read_data([target]) == read_data([source])
+
+
+def test_the_loader_kills_an_abandoned_connection_before_it_writes(node: ServerProcess) -> None:
+    """The server has not seen the connection end, as if the network had lost that packet."""
+
+    async def send_twice(pool: NodePool) -> None:
+        loader = Loader(await Servers.connect(pool), (), LIMIT, Display())
+        async with pool.connected(pool.entry) as connection:
+            sock = socket_of(connection._stream)
+            assert sock
+        with sock.dup():
+            async with trio.open_nursery() as nursery:
+                stuck = encode_requests([("BLPOP", "gate", 0), ("INCR", "counter")])
+                nursery.start_soon(loader.exchange, pool.entry, 0, stuck, 2)
+                await trio.to_thread.run_sync(
+                    wait_until, lambda: node.info("clients")["blocked_clients"] == "1", "BLPOP"
+                )
+                nursery.cancel_scope.cancel()
+            newer = encode_requests([("SET", "counter", 5), ("RPUSH", "gate", "open")])
+            await loader.exchange(pool.entry, 0, newer, 2)
+            assert node.call("GET", "counter") == "5"
+
+    async def run() -> None:
+        pool = NodePool(SystemNetwork(), Address(*node.address), Credentials(), LIMIT)
+        with closing(pool):
+            await send_twice(pool)
+
+    trio.run(run)
 
 
 def test_changes_are_received_while_the_copy_waits(

@@ -118,6 +118,7 @@ class _Migration:
         self._input = _Input()
         self._pause: SourcePause | None = None  # set while the source may be paused
         self._paused_at = 0.0
+        self._is_finishing = False  # Unlike `cutover`, the request `finish` outlasts a new copy.
 
     async def plan(self) -> None:
         """Show the plan, and have it confirmed. Raises Refused and Declined."""
@@ -226,8 +227,8 @@ class _Migration:
 
     async def _finish_on_request(self, mirror: Mirror) -> None:
         while True:
-            word = "cutover"
-            if not self._request.cutover:
+            word = "finish" if self._is_finishing else "cutover"
+            if not self._request.cutover and not self._is_finishing:
                 self._display.step(
                     "Type `cutover` to pause the source's writes and move the clients, or `finish` "
                     "if you have stopped all writers yourself."
@@ -237,6 +238,7 @@ class _Migration:
                 self._display.say("The input has ended. Following until Ctrl-C.")
                 await trio.sleep_forever()
             if word == "finish":
+                self._is_finishing = True
                 await self._drain(mirror)
                 return
             try:
