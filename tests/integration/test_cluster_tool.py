@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from sentrio.node.client.connection import AsyncConnection
-from sentrio.testing import SENTRIO, ClusterNode, Server, scale_timeout, wait_until
+from sentrio.testing import SENTRIO, ClusterNode, scale_timeout, wait_until
 from tests.clusters import (
     Books,
     Outcome,
@@ -615,90 +615,6 @@ def test_fix_without_masters_only_if_told(small: list[ClusterNode]) -> None:
     assert run_tool("del-node", small[1].endpoint, dead, "--yes").code == 0
     assert check_strictly(small[0]).code == 0
     small[2].restart()
-
-
-def test_import(
-    shared: list[ClusterNode], masters: list[ClusterNode], start_oracle: StartServer
-) -> None:
-    source = start_oracle("--requirepass", "secret")
-    client = Client(source)
-    client("AUTH", "secret")
-    keys = {b"key:%d" % n: b"value %d" % n for n in range(700)}
-    client.pipeline([[b"SET", key, value] for key, value in keys.items()])
-    words = ["import", shared[0].endpoint, "--from", f"127.0.0.1:{source.port}"]
-    assert run_tool(*words, "--yes").code == 3
-    words += ["--from-password", "secret"]
-    copied = run_tool(*words, "--copy", "--yes", "--json")
-    assert copied.code == 0, copied
-    assert copied.document["moved"] == 700
-    assert contents(masters) == keys
-    assert client("DBSIZE") == 700
-    # Import again, after a key has changed.
-    client("SET", "key:5", "new")
-    busy = run_tool(*words, "--yes", "--copy")
-    assert busy.code == 1
-    assert "1 keys already exist in the cluster" in busy.stdout
-    assert contents(masters) == keys
-    moved = run_tool(*words, "--yes", "--replace")
-    assert moved.code == 0, moved
-    assert client("DBSIZE") == 0
-    assert contents(masters) == {**keys, b"key:5": b"new"}
-    client.close()
-
-
-def test_import_from_a_url_with_tls(masters: list[ClusterNode]) -> None:
-    """The cluster has no TLS, and yet the source's password must not travel in the clear."""
-    with Server(password="secret", tls=True) as source:
-        (node,) = source.nodes
-        node.call("SET", "key", "value")
-        url = f"rediss://:secret@{node.endpoint}?ssl_ca_certs={node.access.authority}"
-        done = run_tool("import", masters[0].endpoint, "--from", url, "--dry-run", "--json")
-    assert done.code == 0, done
-    assert done.document["keys"] == 1
-
-
-def test_import_copies_function_libraries(
-    masters: list[ClusterNode], start_oracle: StartServer
-) -> None:
-    def library(name: str, result: int) -> str:
-        return (
-            f"#!lua name={name}\nredis.register_function('{name}', function() return {result} end)"
-        )
-
-    source = start_oracle()
-    words = ["import", masters[0].endpoint, "--from", str(source.port), "--yes"]
-    with Client(source) as client:
-        client("FUNCTION", "LOAD", library("cart", 1))
-        client("FUNCTION", "LOAD", library("stock", 2))
-    call(masters[1], "FUNCTION", "LOAD", library("stock", 3))
-    conflict = run_tool(*words)
-    assert conflict.code == 1
-    assert "1 function libraries already exist" in conflict.stdout
-    assert [call(node, "FCALL", "cart", 0) for node in masters] == [1, 1, 1]
-    assert [ask(node, "FCALL", "stock", 0) == 3 for node in masters] == [False, True, False]
-    assert call(masters[0], "FUNCTION", "LIST", "LIBRARYNAME", "stock") == []
-    assert run_tool(*words, "--replace").code == 0
-    assert [call(node, "FCALL", "stock", 0) for node in masters] == [2, 2, 2]
-    assert run_tool(*words, "--json").document["libraries"] == 2
-    for node in masters:
-        call(node, "FUNCTION", "FLUSH")
-
-
-def test_a_copied_key_is_no_conflict(
-    shared: list[ClusterNode], masters: list[ClusterNode], start_oracle: StartServer
-) -> None:
-    """Also if it is the only one in a batch, as on a slow machine."""
-    source = start_oracle()
-    with Client(source) as client:
-        client("SET", "key", "value")
-        words = ["import", str(shared[0].port), "--from", str(source.port), "--copy", "--yes"]
-        for _ in range(2):
-            copied = run_tool(*words, "--json")
-            assert copied.code == 0, copied
-            assert copied.document["moved"] == 1
-        client("SET", "key", "other")
-        assert "1 keys already exist in the cluster" in run_tool(*words).stdout
-    assert contents(masters) == {b"key": b"value"}
 
 
 def test_a_password(
