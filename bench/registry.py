@@ -33,6 +33,7 @@ MODULES: Final = PUBLISHED | {
     "introspection": "bench.introspection",
     "json": "bench.documents",
     "module-api": "bench.module_api",
+    "passwords": "bench.passwords",
     "queues": "bench.queues.comparison",
     "replication": "bench.replication",
     "scale": "bench.scale",

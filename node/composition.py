@@ -35,6 +35,7 @@ from sentrio.node.scrub.composition import make_scrub
 from sentrio.node.server.server import Server
 from sentrio.node.services.access.commands import AccessControl
 from sentrio.node.services.access.control import ControlProtection
+from sentrio.node.services.access.rotation import CredentialRotation
 from sentrio.node.services.admin.certificates import CertificateRenewal
 from sentrio.node.services.admin.configuration import Configuration
 from sentrio.node.services.admin.introspection import Introspection
@@ -122,7 +123,7 @@ def compose(
 ) -> Server:
     """Return a server with everything that a data node has. Raises ConfigFileError.
 
-    ``extend`` returns further components, which are installed last. ``exit_process`` is called with
+    ``extend`` returns further components, which are installed after these. ``exit_process`` is called with
     an exit code when no pending reply may be sent, because a write could not be made durable.
     """
 
@@ -131,7 +132,8 @@ def compose(
             server.engine.table.install(group)
         components, node = _make_components(server, make_child(server), exit_process)
         components.append(SlowReads(server, start_read_child))
-        return components if extend is None else [*components, *extend(server, node)]
+        further = () if extend is None else extend(server, node)
+        return [*components, *further, CredentialRotation(server)]
 
     return Server(config, log, clock, network, build, files, seed, DATA_TYPES)
 

@@ -25,6 +25,7 @@ from sentrio.sentinel.cluster_commands import MonitoredClusterCommands
 from sentrio.sentinel.commands import SentinelCommands
 from sentrio.sentinel.driver import SentinelDriver
 from sentrio.sentinel.options import OptionCommands
+from sentrio.sentinel.rotation import SentinelRotation
 from sentrio.sentinel.telemetry import collect_master_samples
 from sentrio.sentinel.votes import VoteCommands
 
@@ -44,6 +45,7 @@ COMMANDS: Final = frozenset(
             b"auth",
             b"client",
             b"command",
+            b"credentials",
             b"hello",
             b"info",
             b"ping",
@@ -114,6 +116,7 @@ def compose(
             # After the restriction: rules name commands that exist.
             AccessControl(server, connections),
             ControlProtection(server.engine),
+            SentinelRotation(server, driver),
         ]
 
     return Server(config, log, clock, network, build, files, seed)

@@ -22,9 +22,9 @@ UNCERTAIN: Final = "UNCONFIRMED"
 Execute = Callable[[Sequence[Sequence[str]]], Sequence[str]]
 
 
-def use_redis_py(port: int) -> Execute:
+def use_redis_py(port: int, password: str | None = None) -> Execute:
     """Return a connection of redis-py."""
-    client: Any = Redis(port=port, socket_timeout=scale_timeout(60), decode_responses=True)
+    client: Any = Redis(port=port, password=password, socket_timeout=scale_timeout(60), decode_responses=True)
 
     def execute(requests: Sequence[Sequence[str]]) -> list[str]:
         pipe = client.pipeline(transaction=False)
@@ -52,11 +52,11 @@ def use_redis_cli(port: int) -> Execute:
     return execute
 
 
-def use_ioredis(port: int, packages: Path) -> Execute:
+def use_ioredis(port: int, packages: Path, password: str = "") -> Execute:
     """Return a connection of ioredis, in a process of its own that ends with this one."""
     process = subprocess.Popen(
         ["node", str(Path(__file__).parent / "applications" / "pipe.js"), str(port), "one node"],
-        env={**os.environ, "NODE_PATH": str(packages)},
+        env={**os.environ, "NODE_PATH": str(packages), "REDIS_PASSWORD": password},
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.router.administration.clients import RouterClients
+from sentrio.cluster.router.administration.rotation import RouterRotation
 from sentrio.cluster.router.directives import read_seeds, refuse_ignored
 from sentrio.cluster.router.router import Router
 from sentrio.cluster.router.sessions.unsupported import CLUSTER_GROUP
@@ -102,6 +103,6 @@ def compose(
         for group in REMOTE:
             server.engine.table.install(group, router)
         server.hub.on_accept.append(router.receive)
-        return [*components, router]
+        return [*components, router, RouterRotation(server)]
 
     return Server(config, log, clock, network, build, files, seed)

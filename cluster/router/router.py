@@ -198,6 +198,7 @@ class Router(Component):
         for key, pool in list(dispatcher.shared.items()):
             if key not in used and not pool.is_busy:
                 dispatcher.close_pool(pool)
+        dispatcher.logins.keep_only({(each.user, each.password) for each in self._list_clients()})
         self.blocking.pools.close_idle()
         self._pool_limit = max(MIN_POOL_LIMIT, 2 * len(dispatcher.shared))
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.acl.control import FAILOVER_COMMANDS
 from sentrio.node.acl.selector import UNKNOWN_COMMAND, RuleError
+from sentrio.node.acl.tokens import OPERATOR_PREFIX, PREFIX, is_signed, read_digest
 from sentrio.node.acl.user import Denial, User, join_selectors
 
 if TYPE_CHECKING:
@@ -17,6 +18,7 @@ if TYPE_CHECKING:
     from sentrio.node.engine.session import Session
 
 DEFAULT: Final = b"default"
+MAX_DELETED_USERS: Final = 10_000  # that are remembered
 BAD_NAME: Final = b"Usernames can't contain spaces or null characters"
 UNCHANGED: Final = (
     b"WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
@@ -33,7 +35,12 @@ class Users:
         # The user of clients that log in with `cluster-secret`. This user is not in `named`, so no
         # ACL command and no file can show it, change it or lock it out.
         self.operator = self.default.copy()
+        self._secrets: Sequence[bytes] = ()
         self.set_secrets([])
+        self.requirepass = b""  # signs the tokens of routers that lack the secret
+        # The names of deleted users, each with the hashes of all passwords that a new user of this
+        # name has had. The deleted user's clients must not become the new user.
+        self._deleted: dict[bytes, set[bytes]] = {}
         self.is_control_protected = False  # see :mod:`.control`
         # All commands by their original names, which rules refer to. Set when they are installed.
         self.commands: Mapping[bytes, Command] = {}
@@ -70,6 +77,7 @@ class Users:
 
     def set_secrets(self, secrets: Sequence[bytes]) -> None:
         """Replace the passwords of the operator. Without any, no client can log in as it."""
+        self._secrets = secrets
         self.operator.apply(b"resetpass", {})
         for secret in secrets:
             self.operator.apply(b">" + secret, {})
@@ -79,7 +87,39 @@ class Users:
         if name == DEFAULT and self.operator.accepts(password):
             return self.operator
         user = self.named.get(name)
-        return user if user is not None and user.accepts(password) else None
+        if user is not None and user.accepts(password):
+            return user
+        return self._find_by_token(name, password) if password.startswith(PREFIX) else None
+
+    def _find_by_token(self, name: bytes, token: bytes) -> User | None:
+        """Return the user of a router's token. No key gives more rights than it has as a password."""
+        if any(is_signed(token, secret, name) for secret in self._secrets):
+            if token.startswith(OPERATOR_PREFIX):
+                return self.operator
+        else:
+            key, default = self.requirepass, self.default
+            is_valid = bool(key) and default.accepts(key) and is_signed(token, key, name)
+            if not is_valid or (name != DEFAULT and not default.unlimited):
+                return None
+        return self.find_former_login(name, read_digest(token))
+
+    def find_former_login(self, name: bytes, digest: bytes) -> User | None:
+        """Return the user of a router's client whose password, with this hash, was right earlier.
+
+        Return None if the user is disabled, or has been deleted since.
+        """
+        user = self.named.get(name)
+        if user is None or not user.enabled:
+            return None
+        return user if name not in self._deleted or digest in self._deleted[name] else None
+
+    def remove(self, name: bytes) -> None:
+        """Delete a user."""
+        del self.named[name]
+        self._deleted.pop(name, None)
+        self._deleted[name] = set()
+        if len(self._deleted) > MAX_DELETED_USERS:
+            del self._deleted[next(iter(self._deleted))]
 
     def is_application(self, session: Session) -> bool:
         """Return whether `protected-control` restricts a client."""
@@ -135,6 +175,8 @@ class Users:
 
     def put(self, user: User) -> User:
         """Add a user, or update the existing one in place. Return the registered object."""
+        if user.name in self._deleted:
+            self._deleted[user.name].update(user.passwords)
         known = self.named.get(user.name)
         if known is None:
             self.named[user.name] = user

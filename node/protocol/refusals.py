@@ -27,6 +27,7 @@ NOREPLY: Final[bytes] = b"NOREPLY "
 # Any server.
 
 INTERNAL_ERROR: Final = b"NOREPLY internal error in '%b', see the server's log"
+CREDENTIALS_NOT_SAVED: Final = b"REFUSED %b cannot be written: %b. Make the server's dir writable."
 REPLY_OVER_NODE_LIMIT: Final = (
     b"NOREPLY The command was executed, but its reply exceeds the node's "
     b"client-output-buffer-limit or maxmemory-clients"

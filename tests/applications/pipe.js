@@ -5,7 +5,7 @@ const readline = require("node:readline");
 const { connect } = require("./connect.js");
 
 async function main() {
-  const db = connect({ maxRetriesPerRequest: 0 });
+  const db = connect({ maxRetriesPerRequest: 0, password: process.env.REDIS_PASSWORD });
   for await (const line of readline.createInterface({ input: process.stdin })) {
     const requests = JSON.parse(line).map(([name, ...words]) => [name.toLowerCase(), ...words]);
     const replies = await db.pipeline(requests).exec();

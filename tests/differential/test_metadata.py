@@ -80,7 +80,7 @@ CHANGED: Final[dict[tuple[bytes, str], object]] = {
 NEW: Final = frozenset(
     {
         *(b"client|no-touch", b"client|setinfo", b"cluster|myshardid", b"waitaof"),
-        b"scrub",
+        *(b"credentials", b"scrub"),
         b"client|capa",  # of Valkey 8
         b"script|show",  # of Valkey 8
         *(b"xackdel", b"xdelex"),  # of Redis 8.2

@@ -8,7 +8,7 @@ import pytest
 
 from sentrio.cluster.router.directives import refuse_ignored
 from sentrio.node.config import ConfigFileError, make_config
-from sentrio.testing import Cluster, RouterProcess, free_port
+from sentrio.testing import Cluster, RouterProcess, free_port, wait_until
 from tests.certificates import Certificates
 from tests.clusters import OURS, make_cluster
 from tests.servers import node_command
@@ -297,3 +297,90 @@ def test_options_that_a_router_would_ignore_are_refused(words: str) -> None:
     config.read_options(words.encode().split())
     with pytest.raises(ConfigFileError, match="on the nodes"):
         refuse_ignored(config)
+
+
+def reconnect_router(cluster: Cluster) -> None:
+    """Close the router's connections, so that it has to log in again for its clients."""
+    for node in cluster.nodes:
+        with Client(node) as direct:
+            assert direct("AUTH", "bus") == OK
+            for kind in ("normal", "pubsub"):
+                direct("CLIENT", "KILL", "TYPE", kind)
+
+
+def change_user(cluster: Cluster, *words: str) -> None:
+    """Run an ACL command at each node's own port, of which no router learns."""
+    for node in cluster.nodes:
+        with Client(node) as direct:
+            assert direct("AUTH", "bus") == OK
+            assert not isinstance(direct("ACL", *words), Error)
+
+
+def test_the_nodes_decide_on_the_passwords_of_the_default_user(cluster: Cluster) -> None:
+    def list_accepted() -> list[str]:
+        with Client(router) as client:
+            found = [word for word in (PASSWORD, "second") if client("AUTH", word) == OK]
+            for word in (PASSWORD, "second"):
+                reply = client("HELLO", 2, "AUTH", "default", word)
+                assert fails(reply, b"WRONGPASS") == (word not in found)
+            return found
+
+    words = ("--requirepass", PASSWORD, "--cluster-secret", "bus", "--protected-control", "yes")
+    with RouterProcess(cluster.nodes, *words) as router:
+        try:
+            change_user(cluster, "SETUSER", "default", ">second")
+            assert list_accepted() == [PASSWORD, "second"]
+            change_user(cluster, "SETUSER", "default", f"<{PASSWORD}")
+            assert list_accepted() == ["second"]
+        finally:
+            change_user(cluster, "SETUSER", "default", "resetpass", f">{PASSWORD}")
+
+
+@pytest.mark.parametrize("key", [(), ("--cluster-secret", "bus")], ids=["password", "secret"])
+def test_a_login_outlasts_its_password_on_new_connections(
+    cluster: Cluster, key: tuple[str, ...]
+) -> None:
+    change_user(cluster, "SETUSER", "ann", "reset", "on", ">old", "~*", "&*", "+@all", "-strlen")
+    with (
+        RouterProcess(cluster.nodes, "--masterauth", PASSWORD, *key) as router,
+        RouterProcess(cluster.nodes, "--masterauth", PASSWORD, *key) as other,
+        Client(router) as client,
+        Client(other) as elsewhere,
+    ):
+        assert client("AUTH", "ann", "old") == elsewhere("AUTH", PASSWORD) == OK
+        assert elsewhere("CLIENT", "SETNAME", "elsewhere") == OK
+        wait_until(lambda: "name=elsewhere" in repr(client("CLIENT", "LIST")), "both routers", 60)
+        change_user(cluster, "SETUSER", "ann", "resetpass", ">new")
+        reconnect_router(cluster)
+        wait_until(lambda: client("GET", "missing") is None, "a new connection", 60)
+        assert client("ACL", "WHOAMI") == b"ann"
+        assert fails(client("STRLEN", "a"), b"NOPERM")
+        wait_until(lambda: client("MSET", "a", 1, "b", 2, "c", 3) == OK, "a transaction", 60)
+        assert client("BLPOP", "no list", "0.01") is None
+        assert client("SELECT", 0) == OK
+        wait_until(lambda: "name=elsewhere" in repr(client("CLIENT", "LIST")), "both routers", 60)
+        with Client(router) as late:
+            assert fails(late("AUTH", "ann", "old"), b"WRONGPASS")
+            assert fails(late("GET", "a"), b"NOAUTH")
+        assert client("SUBSCRIBE", "news") == [b"subscribe", b"news", 1]
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        ["SETUSER tom off resetpass >new"],
+        ["DELUSER tom"],
+        ["DELUSER tom", "SETUSER tom on >new ~* +@all"],
+    ],
+    ids=["disabled", "deleted", "namesake"],
+)
+def test_a_login_does_not_outlast_its_user(cluster: Cluster, changes: list[str]) -> None:
+    change_user(cluster, "SETUSER", "tom", "reset", "on", ">old", "~*", "+@all")
+    words = ("--masterauth", PASSWORD, "--cluster-secret", "bus")
+    with RouterProcess(cluster.nodes, *words) as router, Client(router) as client:
+        assert client("AUTH", "tom", "old") == OK
+        for change in changes:
+            change_user(cluster, *change.split())
+        reconnect_router(cluster)
+        for request in (["GET", "a"], ["MGET", "a", "b", "c"]):
+            assert fails(client(*request), b"WRONGPASS"), request

@@ -259,10 +259,12 @@ class Client:
     async def _log_in(self, link: Link) -> None:
         """Raise Disconnected if the server is not ready, and Broken if it rejects the password."""
         reply = None
+        password = self._deployment.password
         with trio.move_on_after(self._timeout), suppress(Disconnected):
-            await link.send([("AUTH", self._deployment.password)])
+            await link.send([("AUTH", password)])
             reply = await link.read()
-        if isinstance(reply, ErrorReply) and not reply.text.startswith(REFUSALS):
+        is_current = password == self._deployment.password
+        if isinstance(reply, ErrorReply) and is_current and not reply.text.startswith(REFUSALS):
             raise Broken(f"{link.host} answers AUTH with {reply.text}")
         if reply != b"OK":
             await self._close(link)

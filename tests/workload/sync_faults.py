@@ -16,6 +16,7 @@ import trio
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import parse_view
 from sentrio.node.protocol.slots import key_slot
+from sentrio.node.config.credentials import STAGES
 from tests.workload import faults
 from tests.workload.deployment import (
     ENDS_OF_MOVES,
@@ -443,6 +444,21 @@ async def _lose_sentinel_disk(round: Round) -> None:
     _start_new_sentinel(round, sentinel)
 
 
+async def _change_password(round: Round) -> None:
+    """Take all servers through the stages of a new password, while clients stay logged in."""
+    deployment = round.deployment
+    new = f"password-{round.draw.getrandbits(32)}"
+    servers = [*deployment.nodes, *deployment.helpers]
+    for stage in STAGES:
+        for server in round.draw.sample(servers, len(servers)):
+            await deployment.order(server, "CREDENTIALS", "PASSWORD", stage, new)
+            await round.wait(0, 0, 0.1)
+        deployment.password = new
+    deployment.node_lines.append(f"requirepass {new}")
+    for node in deployment.nodes:
+        await deployment.order(node, "CONFIG", "REWRITE")  # for those that lose their disks later
+
+
 async def _set_everywhere(round: Round, nodes: list[Process], settings: dict[str, str]) -> None:
     """Change the settings of one node after another, and of their config files."""
     deployment = round.deployment
@@ -520,6 +536,7 @@ DISRUPTIONS: Final[dict[str, Fault]] = faults.DISRUPTIONS | {
 }
 OPERATIONS: Final[dict[str, Fault]] = faults.OPERATIONS | {
     "add replica": _add_replica,
+    "change password": _change_password,
     "kill routers": _kill_routers,
     "stop sentinels": _stop_sentinels,
     "lose sentinel disk": _lose_sentinel_disk,
@@ -553,6 +570,10 @@ CONFLICTS: Final[dict[str, set[str]]] = {
     "interrupt moves": {"move whole", "reshard"},
     "change secret": faults.CONFLICTS["change secret"]
     | {"add replica", "remove replica", "lose last member", "switch on"},
+    # The operator needs every server where it is, with the record on its disk.
+    "change password": {"swap addresses", "reuse address", "add replica", "remove replica"}
+    | {"change sentinels", "lose sentinel disk", "lose disk", "lose last member", "replace"}
+    | {"restart empty", "series", "long series", "overlap"},
     # The operator names a master to the new node, and reaches all nodes where they are.
     "add replica": {*_OF_ALL, "black out", "remove replica", "replace", "change sentinels"}
     | {"swap addresses", "reuse address", "lose last member"},
@@ -566,10 +587,11 @@ CONFLICTS: Final[dict[str, set[str]]] = {
 
 def find_impossible(deployment: SyncDeployment) -> set[str]:
     """Return the faults that a deployment cannot have."""
+    unprotected = set() if deployment.password else {"change password"}
     if isinstance(deployment, Cluster):
         # That fault changes the secret of the nodes alone, which would lock the other servers out.
-        return {"change secret"} if deployment.password else set()
-    return {*faults.NEED_CLUSTER, "interrupt moves", "kill routers"}
+        return {"change secret"} if deployment.password else unprotected
+    return {*faults.NEED_CLUSTER, *unprotected, "interrupt moves", "kill routers"}
 
 
 def draw_faults(deployment: SyncDeployment, first: str = "") -> list[str]:

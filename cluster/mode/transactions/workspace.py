@@ -49,6 +49,7 @@ from sentrio.cluster.mode.transactions.in_place import (
 from sentrio.cluster.mode.transactions.scratch import make_session
 from sentrio.cluster.mode.transactions.transfers import Transfers
 from sentrio.node.acl.user import User
+from sentrio.node.acl.user import digest_password
 from sentrio.node.acl.users import DEFAULT
 from sentrio.node.engine import command as commands
 from sentrio.node.engine.command import Command, Group, wrong_arity
@@ -220,7 +221,10 @@ class Workspace:
         return databases[index]
 
     def _log_in(self, name: bytes, password: bytes) -> User:
-        """Return a client's user. As on a connection, a login outlasts a change of the password."""
+        """Return a client's user. As on a connection, a login outlasts a change of the password.
+
+        The router has verified the login. It needs no token, since it may send unchecked steps.
+        """
         users = self._engine.users
         if not name and not password:
             if not (users.default.enabled and users.default.needs_no_password):
@@ -231,7 +235,9 @@ class Workspace:
             return users.operator.copy()
         user = users.find(name) if name else users.default
         if user is None or self._logins.get((name, password)) is not user:
-            if user is None or not user.accepts(password):
+            if user is not None and not user.accepts(password):
+                user = users.find_former_login(user.name, digest_password(password))
+            if user is None:
                 raise _refuse(WRONG_PASSWORD)
             if len(self._logins) >= MAX_LOGINS:
                 self._logins = {}

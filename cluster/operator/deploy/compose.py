@@ -10,6 +10,7 @@ from sentrio.cluster.operator.deploy.plan import MIB, DeploymentPlan
 from sentrio.cluster.operator.deploy.services import (
     ARCHIVER_ENVIRONMENT,
     FORM_ENVIRONMENT,
+    ROUTER_FOLDER,
     TLS_FOLDER,
     Service,
 )
@@ -56,6 +57,8 @@ def _describe(plan: DeploymentPlan, service: Service) -> Iterator[str]:
         yield "healthcheck: {disable: true}"
     yield "volumes:"
     yield f"  - {service.folder}:{service.folder}"
+    if not service.config:
+        yield f"  - {ROUTER_FOLDER}:{ROUTER_FOLDER}:ro"  # for its record of changed credentials
     if service.archive:
         yield f"  - {service.archive}:{service.archive}"
     if service.config and not service.config_path.startswith(service.folder):

@@ -20,13 +20,18 @@ from sentrio.cluster.operator.deploy.plan import (
     Host,
 )
 from sentrio.cluster.operator.deployment.local.plan import DATABASES, DOWN_AFTER_MS, NODE_TIMEOUT_MS
+from sentrio.cluster.operator.deployment.renewal import FOLLOW_VARIABLE
 from sentrio.node.client.address import LOOPBACK
+from sentrio.node.config.credentials import CREDENTIALS_NAME
 
 CONFIG_FOLDER: Final = "/etc/sentrio"
 DATA_FOLDER: Final = "/var/lib/sentrio"
 TLS_FOLDER: Final = f"{CONFIG_FOLDER}/tls"
 FORM_ENVIRONMENT: Final = f"{CONFIG_FOLDER}/form.env"
 ARCHIVER_ENVIRONMENT: Final = f"{CONFIG_FOLDER}/archiver.env"
+ROUTER_FOLDER: Final = f"{DATA_FOLDER}/router"
+FOLLOW_LINE: Final = f"{FOLLOW_VARIABLE}={ROUTER_FOLDER}/{CREDENTIALS_NAME}"
+"""Lets `form` and the archiver follow a change of their password. Every host has a router."""
 ARCHIVE_VARIABLES: Final = (
     *("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_ENDPOINT_URL", "AWS_REGION"),
     "SENTRIO_ARCHIVE_RETENTION",
@@ -189,6 +194,7 @@ def format_archiver_environment(plan: DeploymentPlan, variables: Mapping[str, st
     return _join(
         [
             f"SENTRIO_AUTH={plan.operator_password}",
+            FOLLOW_LINE,
             f"SENTRIO_URL={' '.join(map(str, plan.nodes))}",
             f"TMPDIR={DATA_FOLDER}/archiver",
             *(f"{name}={variables[name]}" for name in ARCHIVE_VARIABLES if variables.get(name)),
@@ -198,7 +204,7 @@ def format_archiver_environment(plan: DeploymentPlan, variables: Mapping[str, st
 
 def format_form_environment(plan: DeploymentPlan) -> str:
     """Return the file FORM_ENVIRONMENT, which keeps the password off the command line."""
-    return _join([f"SENTRIO_AUTH={plan.operator_password}", f"XDG_STATE_HOME={DATA_FOLDER}/form"])
+    return _join([f"SENTRIO_AUTH={plan.operator_password}", FOLLOW_LINE, f"XDG_STATE_HOME={DATA_FOLDER}/form"])
 
 
 def _describe_access(

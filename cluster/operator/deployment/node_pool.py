@@ -12,6 +12,7 @@ import trio
 
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.guarantees import read_sync_report
+from sentrio.cluster.operator.deployment.renewal import RenewingConnection, renew_credentials
 from sentrio.cluster.operator.deployment.retries import TRANSIENT, classify
 from sentrio.cluster.operator.deployment.slot_jobs import DIALECTS, REDIS, Dialect, SlotJob
 from sentrio.cluster.operator.deployment.topology import Member, Topology
@@ -72,7 +73,7 @@ class NodePool:
         max_reply_bytes: int = sys.maxsize,
     ) -> None:
         self.entry = entry
-        self.credentials = credentials
+        self._credentials = credentials
         self.timeout = timeout
         self._network = network
         self._max_reply_bytes = max_reply_bytes
@@ -80,6 +81,15 @@ class NodePool:
         self._ids: set[str] = set()  # all node IDs in the last survey, reachable or not
         self._idle: dict[tuple[Address, str, int], list[AsyncConnection]] = {}
         self._dialects: dict[str, Dialect | None] = {}  # by node ID
+
+    @property
+    def credentials(self) -> Credentials:
+        """The login for new connections, which follows a rotation (:mod:`.renewal`)."""
+        return renew_credentials(self._credentials)
+
+    @credentials.setter
+    def credentials(self, credentials: Credentials) -> None:
+        self._credentials = credentials
 
     @asynccontextmanager
     async def connected(
@@ -98,8 +108,8 @@ class NodePool:
 
     def open(self, address: Address, timeout: float, database: int = 0) -> AsyncConnection:
         """Return a connection that the caller has to close."""
-        return AsyncConnection(
-            self._network, address, self.credentials, timeout, database, self._max_reply_bytes
+        return RenewingConnection(
+            self._network, address, self._credentials, timeout, database, self._max_reply_bytes
         )
 
     def open_anonymous(self, address: Address, timeout: float) -> AsyncConnection:

@@ -36,6 +36,7 @@ from sentrio.cluster.operator.tool.options import (
     sentinel_option,
     take_move_options,
 )
+from sentrio.cluster.operator.tool.password_commands import password
 from sentrio.help import CliGroup
 
 if TYPE_CHECKING:
@@ -103,6 +104,9 @@ def cluster() -> None:
     runs here. Other nodes are named by an ID, the beginning of an ID, host:port, or a port alone on
     the host of ENTRY.
     """
+
+
+cluster.add_command(password)
 
 
 @cluster.command(

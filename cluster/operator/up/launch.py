@@ -24,18 +24,20 @@ import trio
 from sentrio.cluster.operator.deployment.errors import EXIT_DONE, EXIT_PROBLEMS, get_exit_code
 from sentrio.cluster.operator.deployment.local import certificates
 from sentrio.cluster.operator.deployment.local.control import ControlServer, listen, remove, wrap
-from sentrio.cluster.operator.deployment.local.folder import UP_LOG_NAME, claim_folder
+from sentrio.cluster.operator.deployment.local.folder import UP_LOG_NAME, claim_folder, node_home
 from sentrio.cluster.operator.deployment.local.plan import (
     ANY_PORT,
     CONSOLE_PORT,
     ROUTER_PORT,
     ClusterPlan,
 )
+from sentrio.cluster.operator.deployment.renewal import FOLLOW_VARIABLE
 from sentrio.cluster.operator.up.ports import claim_next_port, claim_ports
 from sentrio.cluster.operator.up.requests import FOLLOWING_REQUESTS, ControlHandlers
 from sentrio.cluster.operator.up.secret import add_cluster_secret
 from sentrio.cluster.operator.up.supervisor import ClusterSupervisor
 from sentrio.node.client.address import LOOPBACK
+from sentrio.node.config.credentials import CREDENTIALS_NAME
 from sentrio.node.system.bug_log import record_bug
 
 DRAIN_TIMEOUT_SECONDS: Final = 10.0
@@ -121,6 +123,8 @@ async def _supervise(
         print(f"{dt.datetime.now().astimezone():%Y-%m-%d %H:%M:%S} {event}", flush=True)
         control.log(event)
 
+    # For the supervisor itself, the console and the archiver.
+    os.environ[FOLLOW_VARIABLE] = str(node_home(folder, plan.addresses[0]) / CREDENTIALS_NAME)
     supervisor = ClusterSupervisor(plan, folder, claims, log)
     control = ControlServer(ControlHandlers(supervisor).handlers, FOLLOWING_REQUESTS)
 

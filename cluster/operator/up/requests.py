@@ -30,12 +30,14 @@ import click
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.local.control import Handler
 from sentrio.cluster.operator.deployment.local.folder import UP_LOG_NAME
+from sentrio.cluster.operator.deployment.renewal import renew_value
 from sentrio.cluster.operator.tool.membership import describe_member
 from sentrio.cluster.operator.up.options import check_size
 from sentrio.cluster.operator.up.processes import LOG_NAME, ManagedProcess, stop
 from sentrio.cluster.operator.up.supervisor import ClusterSupervisor
 from sentrio.node.client.address import LOOPBACK
 from sentrio.node.client.errors import Unreachable
+from sentrio.node.config.credentials import PASSWORD, SECRET
 
 MEMBER_FIELDS: Final = ("id", "role", "master", "slots", "slots_count", "keys", "epoch", "state")
 """What `status` adds to each node: None if the node does not answer."""
@@ -115,8 +117,13 @@ class ControlHandlers:
         return document
 
     async def list_options(self, _: Sequence[str]) -> dict[str, Any]:
-        """Return the plan."""
-        return asdict(self._supervisor.plan)
+        """Return the plan, with the credentials that are valid now."""
+        plan = self._supervisor.plan
+        plan = replace(plan, cluster_secret=renew_value(plan.cluster_secret, (SECRET,)))
+        password = renew_value(plan.requirepass, (PASSWORD,))
+        if password != plan.requirepass:
+            plan = replace(plan, directives=(*plan.directives, "--requirepass", password))
+        return asdict(plan)
 
     async def await_ready(self, words: Sequence[str]) -> dict[str, Any]:
         """Wait until the cluster is ready, and describe it. Raises ToolError."""

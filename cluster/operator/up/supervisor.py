@@ -59,7 +59,9 @@ from sentrio.cluster.operator.up.readiness import (
 from sentrio.cluster.operator.up.sentinels import CLUSTER_NAME, CONFIG_NAME, prepare, set_down_after
 from sentrio.node.client.address import LOOPBACK, Address
 from sentrio.node.client.errors import Unreachable
+from sentrio.node.config.credentials import CREDENTIALS_NAME
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET
+from sentrio.node.system.replacement import replace_file
 
 STOP_SECONDS: Final = 2.0
 """How long other shards get to report that they need an operator too, once one has."""
@@ -337,7 +339,12 @@ class ClusterSupervisor:
             self.log(f"Warning: the archive is not current yet. See {archiver.folder / LOG_NAME}")
 
     def _start(self, words: Sequence[str], home: Path, address: Address) -> ManagedProcess:
+        changes = node_home(self.folder, self.plan.addresses[0]) / CREDENTIALS_NAME
         try:
+            # The command line of a new server has the credentials from before a rotation.
+            if changes.exists() and not (home / CREDENTIALS_NAME).exists():
+                home.mkdir(parents=True, exist_ok=True)
+                replace_file(str(home / CREDENTIALS_NAME), changes.read_bytes(), 0o600)
             process = start(words, home, address)
         except OSError as error:
             raise Failed(f"Cannot start {words[0]}: {error.strerror}") from None

@@ -14,6 +14,7 @@ import trio
 
 from sentrio.cluster.mode.commands.routers import MAX_ROUTER_SILENCE_MS
 from sentrio.cluster.router.client import Client
+from sentrio.cluster.router.sessions.auth_gate import has_own_password
 from sentrio.cluster.router.upstream.discovery import Discovery
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.node import UNKNOWN, ServerInstance, UpstreamNode
@@ -143,7 +144,7 @@ class Peers:
     async def connect_to_node(self, client: Client, node: UpstreamNode) -> AsyncConnection:
         """Return a new connection with a client's rights. Raises Unreachable and ErrorReply."""
         address = Address(node.host, node.port)
-        return (await self._log_in(address, client.user, client.password))[0]
+        return (await self._log_in_as(client, address, client.password))[0]
 
     async def connect_to_router(self, client: Client, address: Address) -> AsyncConnection | None:
         """Like :meth:`connect_to_node`. Return None if the address is this router's own.
@@ -151,15 +152,27 @@ class Peers:
         The other router answers for itself alone.
         """
         password = client.password
-        is_operator = self._dispatcher.engine.users.operator.accepts(password)
-        if client.user == DEFAULT and not is_operator:  # then `password` may be that of the nodes
-            password = self._config.raw_bytes("requirepass") or password
-        connection, client_id = await self._log_in(address, client.user, password)
+        is_operator = self._dispatcher.logins.is_operator(client.user, password)
+        if client.user == DEFAULT and not is_operator and has_own_password(self._config):
+            password = self._config.raw_bytes("requirepass")  # `password` is that of the nodes
+        connection, client_id = await self._log_in_as(client, address, password)
         if not self.is_own(client_id):
             return connection
         self._own_addresses.add(address)
         connection.close()
         return None
+
+    async def _log_in_as(
+        self, client: Client, address: Address, password: bytes
+    ) -> tuple[AsyncConnection, int]:
+        """Like :meth:`_log_in`, with the client's token if its password has been removed."""
+        try:
+            return await self._log_in(address, client.user, password)
+        except ErrorReply as error:
+            token = self._dispatcher.logins.find_token(client.user, client.password)
+            if error.code != "WRONGPASS" or not token:
+                raise
+        return await self._log_in(address, client.user, token)
 
     async def _log_in(
         self, address: Address, user: bytes, password: bytes

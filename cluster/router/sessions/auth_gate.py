@@ -14,10 +14,20 @@ from sentrio.node.acl.user import User
 from sentrio.node.acl.users import DEFAULT
 from sentrio.node.config.syntax import decode
 from sentrio.node.protocol.replies import ERROR
+from sentrio.node.protocol.resp import encode_error
+from sentrio.node.services.clients.connection import NO_PASSWORD, WRONG_PASSWORD
 
 if TYPE_CHECKING:
+    from sentrio.node.config import Config
     from sentrio.node.engine.session import Session
     from sentrio.node.services.clients.connection import Connections
+
+
+def has_own_password(config: Config) -> bool:
+    """Return whether the router's `requirepass` stands for another password of the nodes."""
+    own, upstream = config.text("requirepass"), config.text("masterauth")
+    is_default = config.raw_bytes("masteruser") in (b"", DEFAULT)
+    return is_default and bool(own) and upstream not in ("", own)
 
 
 class AuthGate:
@@ -42,20 +52,28 @@ class AuthGate:
         self._connections.update_all_gates()
 
     def translate(self, user: bytes, password: bytes) -> tuple[bytes, bytes] | None:
-        """Return the credentials to use at the nodes, or None if `requirepass` rejects them.
+        """Return the credentials to use at the nodes, or None if the router rejects them.
 
-        The default user logs in to the nodes with `masterauth`, unless `masteruser` names another
-        user. AUTH with a user name also succeeds at nodes that require no password.
+        The nodes decide, unless the router has a password of its own. The default user then logs in
+        to them with `masterauth`.
+
+        AUTH with a user name also succeeds at nodes that require no password, and AUTH without one
+        fails there. So the name is left out of a password that is not the router's `requirepass`.
         """
         config = self._config
         if not config.text("requirepass") or user not in (b"", DEFAULT):
             return user, password
         if self._dispatcher.engine.users.operator.accepts(password):
             return DEFAULT, password
-        if not self._default.accepts(password):
-            return None
-        is_default = config.raw_bytes("masteruser") in (b"", DEFAULT)
-        return DEFAULT, (config.raw_bytes("masterauth") if is_default else b"") or password
+        is_known = self._default.accepts(password)
+        if has_own_password(config):
+            return (DEFAULT, config.raw_bytes("masterauth")) if is_known else None
+        return DEFAULT if is_known else b"", password
+
+    def adapt_error(self, wire: bytes) -> bytes:
+        """Return a node's reply to AUTH, as a server with the router's `requirepass` gives it."""
+        is_open = wire == encode_error(NO_PASSWORD) and self._config.text("requirepass")
+        return encode_error(WRONG_PASSWORD) if is_open else wire
 
     def follow_password(self, argv: list[bytes], wire: bytes) -> bytes:
         """Adopt the `requirepass` that CONFIG SET has given the nodes. Return ``wire``."""
@@ -71,7 +89,7 @@ class AuthGate:
             return
         own, upstream = config.text("requirepass"), config.text("masterauth")
         names = ["masterauth"] if upstream or not own else []
-        if own and upstream in ("", own):  # otherwise the router has a password of its own
+        if own and not has_own_password(config):
             names.append("requirepass")
         config.set([(name, decode(password)) for name in names])
 

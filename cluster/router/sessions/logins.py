@@ -104,7 +104,6 @@ class Logins:
             return Error(WRONG_PASSWORD)
         login = self._auth_gate.translate(user, password)
         if login is None:
-            self._dispatcher.refresh_soon()  # the nodes may have a new password
             return Error(WRONG_PASSWORD)
         user, password = login
         identity = Identity(user, password, session.protocol, session.db.index)
@@ -129,6 +128,7 @@ class Logins:
         """Switch the client to the identity of ``pool``, or reply with the node's error."""
         session = client.session
         count = len(session.engine.keyspace.databases)
+        wire = self._auth_gate.adapt_error(wire)
         client.note_failure(wait.command, wire)
         if wire.startswith((b"-WRONGPASS", NO_ACCESS)):
             self._dispatcher.refresh_soon()  # the nodes may have a new password
@@ -143,6 +143,8 @@ class Logins:
             if client.user or client.password:
                 self._auth_gate.admit(session, client.user)
                 client.is_new_login = wait.command.name != b"select"
+                if client.is_new_login:
+                    self._dispatcher.logins.add(client.user, client.password)
             session.db = session.engine.keyspace.databases[pool.identity.db]
             client.pool_is_current = False
         if session.blocked is not wait:

@@ -4,6 +4,7 @@ From the bottom up:
 
 - :mod:`.node`, :mod:`.identity` and :mod:`.request`: where, as whom, and what is sent.
 - :mod:`.errors`: the replies that the router gives when no node has given one.
+- :mod:`.verified`: the logins that outlast their passwords.
 - :mod:`.connection`: one pipelined connection. :mod:`.pool`: those of one identity.
 - :mod:`.sequence`: keeps the order of a client's requests.
 - :mod:`.overtaking`: finds the requests that a retry would reorder.

@@ -103,10 +103,17 @@ async def _handshake(dispatcher: Dispatcher, stream: trio.abc.Stream, upstream: 
     pool = upstream.pool
     requests = pool.identity.handshake_requests()
     setup = list(pool.setup_requests)
+    if token := dispatcher.logins.find_token(pool.identity.user, pool.identity.password):
+        login = requests.pop(0)
+        (reply,) = await _exchange(stream, upstream, [login])
+        if reply.startswith(b"-WRONGPASS"):
+            (reply,) = await _exchange(stream, upstream, [[*login[:-1], token]])
+        if reply[0] == ERROR:
+            return _explain(reply)
     if pool.prepare is not None:
         setup.append(await pool.prepare(upstream.target))
     is_anonymous = not (pool.identity.user or pool.identity.password)
-    is_plain = len(requests) == 1 and not setup and pool.identity.protocol == 2
+    is_plain = is_anonymous and len(requests) == 1 and not setup and pool.identity.protocol == 2
     if is_anonymous and dispatcher.engine.config.boolean("tls-cluster"):
         requests.insert(0, [b"RESET"])  # undoes an automatic login by the router's certificate
     if pool.is_recorded and upstream.process is not UNKNOWN:
@@ -126,10 +133,15 @@ async def _handshake(dispatcher: Dispatcher, stream: trio.abc.Stream, upstream: 
     refusal = next((reply for reply in replies if reply[0] == ERROR), b"")
     if is_plain and refusal.startswith(b"-NOAUTH"):
         return b""  # each request gets the usual text for that
-    if refusal.startswith(b"-ERR max number of clients"):
-        return encode_error(refusals.NODE_IS_FULL)  # the client's own connection stays open
     if is_anonymous and not refusal:
         dispatcher.was_open = True
+    return _explain(refusal)
+
+
+def _explain(refusal: bytes) -> bytes:
+    """Return the error for the clients of a connection that a node has refused."""
+    if refusal.startswith(b"-ERR max number of clients"):
+        return encode_error(refusals.NODE_IS_FULL)  # the client's own connection stays open
     return refusal
 
 

@@ -60,6 +60,7 @@ from sentrio.cluster.router.upstream.request import (
     Sender,
 )
 from sentrio.cluster.router.upstream.sequence import is_worth_a_transaction, must_wait
+from sentrio.cluster.router.upstream.verified import VerifiedLogins
 from sentrio.node.engine.proxies import CROWDED, DISTRIBUTED, STOPPED
 from sentrio.node.protocol.resp import encode_error
 from sentrio.node.protocol.retries import OUTAGES, REDIRECTS, TRY_AGAIN
@@ -111,6 +112,7 @@ class Dispatcher(PoolDriver):
         "targets",
         "pools",
         "shared",
+        "logins",
         "was_open",
         "refusal",
         "distribute",
@@ -152,6 +154,7 @@ class Dispatcher(PoolDriver):
         self.pools: dict[Pool, None] = {}  # all of them
         # The pools that clients share, by identity.
         self.shared: dict[tuple[bytes, bytes, int, int], Pool] = {}
+        self.logins = VerifiedLogins(engine)
         self.was_open = False  # a node has accepted a connection without a password
         self.refusal = b""  # the error for all requests while no slot map is available
         # Executes a request by a transaction. The layer that does so sets it.

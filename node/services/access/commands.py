@@ -222,7 +222,7 @@ class AccessControl(Component):
 
     def remove(self, user: User) -> None:
         """Delete a user and disconnect the clients that are authenticated as that user."""
-        del self.users.named[user.name]
+        self.users.remove(user.name)
         for session in list(self.engine.sessions.values()):
             if session.user is user:
                 session.user = self.users.default

@@ -160,6 +160,7 @@ class Connections(Component):
         # Where the password also closes the bus, its holders remain the default user.
         ordinary = b"" if is_protected else config.raw_bytes("requirepass")
         self._users.set_secrets([each for each in secrets if each and each != ordinary])
+        self._users.requirepass = config.raw_bytes("requirepass")
         self._users.is_control_protected = is_protected
 
     # Authentication.

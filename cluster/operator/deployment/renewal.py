@@ -1,0 +1,48 @@
+"""Lets a program beside a server follow changes of the password and of the cluster secret.
+
+The archiver, the console and `form` get their password once, from a file that nothing rewrites. If
+FOLLOW_VARIABLE names a server's `credentials.json`, each new connection uses the value that has
+replaced this password there.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from typing import Final
+
+import trio
+
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.login import Credentials
+from sentrio.node.config.credentials import PASSWORD, SECRET, read_changes
+
+FOLLOW_VARIABLE: Final = "SENTRIO_CREDENTIALS_FILE"
+
+
+def renew_value(value: str, kinds: tuple[str, ...]) -> str:
+    """Return what has replaced a value as the first of these kinds of credential, or the value."""
+    path = os.environ.get(FOLLOW_VARIABLE)
+    if path and value:
+        # If the file cannot be read, the servers' refusal says what is wrong.
+        with contextlib.suppress(OSError, ValueError):
+            changes = read_changes(path)
+            renewed = (changes[kind].renew(value) for kind in kinds if kind in changes)
+            return next((each for each in renewed if each != value), value)
+    return value
+
+
+def renew_credentials(credentials: Credentials) -> Credentials:
+    """Return the current form of the default user's credentials. Those of others stay."""
+    if credentials.user not in ("", "default"):
+        return credentials
+    return credentials._replace(password=renew_value(credentials.password, (PASSWORD, SECRET)))
+
+
+class RenewingConnection(AsyncConnection):
+    """A connection that logs in with the current credentials whenever it opens."""
+
+    async def _open(self) -> trio.abc.Stream:
+        if not self.is_open:
+            self.credentials = renew_credentials(self.credentials)
+        return await super()._open()

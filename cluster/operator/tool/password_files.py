@@ -1,0 +1,71 @@
+"""The files on the operator's machine that hold a cluster's password or secret."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.deployment.local.plan import SECRET_NAME
+from sentrio.node.config.credentials import PASSWORD, SECRET, hash_value
+from sentrio.node.protocol.words import split_words
+from sentrio.node.system.replacement import replace_file
+
+PLAN_NAME: Final = "deployment.json"
+PLAN_FIELDS: Final = {PASSWORD: "password", SECRET: "cluster_secret"}
+TEXT_SUFFIXES: Final = (".conf", ".env")
+
+
+@dataclass(frozen=True, slots=True)
+class CredentialFiles:
+    """The folder of `sentrio deploy` if ``has_hosts``, else that of `sentrio up`, and its value."""
+
+    folder: Path
+    has_hosts: bool
+    value: str
+
+    @property
+    def readable(self) -> Path:
+        """The file in which the operator finds the value."""
+        return self.folder / ("admin.env" if self.has_hosts else SECRET_NAME)
+
+    def replace_value(self, new: str) -> None:
+        """Put a value that needs no quoting into all files. Raises Failed."""
+        try:
+            if not self.has_hosts:
+                replace_file(str(self.readable), f"cluster-secret {new}\n".encode(), 0o600)
+                return
+            # Writing the folder anew would issue certificates, and lose the archive's keys. The
+            # plan comes last, since it tells a repeated run what to look for.
+            paths = [path for path in self.folder.rglob("*") if path.suffix in TEXT_SUFFIXES]
+            for path in (*filter(Path.is_file, paths), self.folder / PLAN_NAME):
+                content = path.read_bytes()
+                if self.value.encode() in content:
+                    replace_file(str(path), content.replace(self.value.encode(), new.encode()), 0o600)
+        except OSError as error:
+            raise Failed(
+                f"{error.filename or self.folder}: {error.strerror}. Run this command again once "
+                "the file can be written."
+            ) from None
+
+
+def find_files(folders: Sequence[Path], kind: str, hashes: Collection[str]) -> list[CredentialFiles]:
+    """Return those of the folders that belong to the cluster. Raises Refused.
+
+    They are recognized by their value, which is among the ``hashes`` that the servers report.
+    """
+    found = []
+    for folder in folders:
+        try:
+            if (folder / PLAN_NAME).exists():
+                value = json.loads((folder / PLAN_NAME).read_bytes())[PLAN_FIELDS[kind]]
+                found.append(CredentialFiles(folder, True, value))
+            elif kind == SECRET and (folder / SECRET_NAME).exists():
+                _, word = split_words((folder / SECRET_NAME).read_bytes().strip()) or ()
+                found.append(CredentialFiles(folder, False, word.decode(errors="surrogateescape")))
+        except (OSError, ValueError, KeyError, TypeError) as error:
+            raise Refused(f"The files in {folder} cannot be read: {error}. Restore them.") from None
+    return [each for each in found if hash_value(each.value) in hashes]

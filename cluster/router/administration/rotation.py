@@ -1,0 +1,29 @@
+"""CREDENTIALS at a router, where it concerns the router itself and not the nodes."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from sentrio.cluster.router.client import Client
+from sentrio.cluster.router.sessions.auth_gate import has_own_password
+from sentrio.node.acl.control import NEEDS_CLUSTER_SECRET
+from sentrio.node.protocol.resp import ReplyError
+from sentrio.node.services.access.rotation import CredentialRotation
+
+if TYPE_CHECKING:
+    from sentrio.node.engine.session import Session
+
+
+class RouterRotation(CredentialRotation):
+    """Enforces `protected-control` itself, since no node sees the request."""
+
+    def authorize(self, session: Session) -> None:
+        client = session.promises
+        is_operator = isinstance(client, Client) and client.dispatcher.logins.is_operator(
+            client.user, client.password
+        )
+        if self.engine.users.is_control_protected and not is_operator:
+            raise ReplyError(NEEDS_CLUSTER_SECRET % b"The command 'credentials'")
+
+    def has_own_password(self) -> bool:
+        return has_own_password(self.engine.config)

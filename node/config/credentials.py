@@ -1,0 +1,89 @@
+"""The file in which a server records the last change of the password and of the cluster secret.
+
+A server often cannot change the place that its credentials come from: a command line, an
+environment variable or a read-only file. So it records what has replaced them, and applies that
+whenever it starts with a former value. The operator's programs can follow the same file.
+
+A change has three stages. Each must have reached all servers before the next one begins, so that no
+server ever presents a value that another refuses:
+
+====== ================== ===========================
+stage  the server accepts it logs in to others with
+====== ================== ===========================
+ADD    old and new        old
+USE    old and new        new
+RETIRE new                new
+====== ================== ===========================
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass
+from typing import Final
+
+from sentrio.node.config.syntax import encode
+from sentrio.node.system.files import SYSTEM_FILES, Files
+from sentrio.node.system.replacement import read_file, replace_file
+
+CREDENTIALS_NAME: Final = "credentials.json"
+"""The file's name in the server's `dir`."""
+PASSWORD: Final = "password"
+SECRET: Final = "secret"
+ADD: Final = "add"
+USE: Final = "use"
+RETIRE: Final = "retire"
+STAGES: Final = (ADD, USE, RETIRE)
+
+
+@dataclass(slots=True)
+class CredentialChange:
+    """The change of one credential from ``old`` to ``new``. The lists have SHA-256 hashes.
+
+    - ``replaced``: the values that were in use when this change began.
+    - ``retired``: the values that were out of use before it.
+    - ``accepted``: the default user's passwords when it began, which are valid until RETIRE.
+    """
+
+    stage: str
+    old: str
+    new: str
+    replaced: list[str]
+    retired: list[str]
+    accepted: list[str]
+
+    @property
+    def known(self) -> set[str]:
+        """The hashes of the new value and of all former ones."""
+        return {*self.replaced, *self.retired, hash_value(self.new)}
+
+    def renew(self, value: str) -> str:
+        """Return what to log in with in place of ``value``, which may be ``value`` itself."""
+        digest = hash_value(value)
+        if self.stage == ADD:
+            return self.old if digest in self.retired else value
+        return self.new if digest in self.known else value
+
+
+def hash_value(value: str) -> str:
+    """Return a credential's hash, as ACL GETUSER shows it."""
+    return hashlib.sha256(encode(value)).hexdigest()
+
+
+def read_changes(path: str, files: Files = SYSTEM_FILES) -> dict[str, CredentialChange]:
+    """Return the changes by PASSWORD and SECRET; none without a file. Raises OSError, ValueError."""
+    try:
+        content = json.loads(read_file(path, files))
+        return {kind: CredentialChange(**fields) for kind, fields in content.items()}
+    except FileNotFoundError:
+        return {}
+    except (TypeError, AttributeError) as error:
+        raise ValueError(error) from None
+
+
+def write_changes(path: str, changes: Mapping[str, CredentialChange], files: Files) -> None:
+    """Replace the file, which only its owner may read. Raises OSError."""
+    content = json.dumps({kind: asdict(change) for kind, change in changes.items()}, indent=2)
+    replace_file(path, content.encode() + b"\n", 0o600, files)

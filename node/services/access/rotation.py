@@ -1,0 +1,223 @@
+"""The CREDENTIALS command, with which `sentrio cluster password` changes a server's credentials.
+
+Nodes, sentinels and routers all have it. :mod:`sentrio.node.config.credentials` explains the stages
+of a change, and the file that carries it over a restart.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from sentrio.node.config.credentials import (
+    ADD,
+    CREDENTIALS_NAME,
+    PASSWORD,
+    RETIRE,
+    SECRET,
+    STAGES,
+    CredentialChange,
+    hash_value,
+    read_changes,
+    write_changes,
+)
+from sentrio.node.config.syntax import decode, encode
+from sentrio.node.engine.arguments import REDACTED, SYNTAX_ERROR
+from sentrio.node.engine.command import Group
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.protocol import refusals
+from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
+from sentrio.node.server.process import CannotStart
+from sentrio.node.system.files import explain
+
+if TYPE_CHECKING:
+    from sentrio.node.engine.session import Session
+    from sentrio.node.server.server import Server
+
+GROUP: Final = Group("server")
+# The directives with which a server logs in to others, each with the one that names the user.
+LOGIN_DIRECTIVES: Final = {"masterauth": "masteruser", "sync-sentinel-pass": "sync-sentinel-user"}
+DEFAULT_NAMES: Final = ("", "default")
+SECRET_DIRECTIVES: Final = ("cluster-secret", "cluster-previous-secret")
+
+
+class CredentialRotation(Component):
+    """Applies and records changes of the default user's password and of the cluster secret.
+
+    It must be installed last. The users are defined by then, and a cluster node has compared its
+    configuration with the catalog, for which a recorded change must not count as an edit.
+    """
+
+    def __init__(self, server: Server) -> None:
+        super().__init__(server.engine)
+        self._server = server
+        self._config = server.config
+        self._path = str(Path(server.config.text("dir"), CREDENTIALS_NAME))
+        self._changes: dict[str, CredentialChange] = {}
+        # By kind: the hashes of the values in the configuration, which a restart brings back.
+        self._configured: dict[str, set[str]] = {}
+
+    def groups(self) -> Sequence[Group]:
+        return (GROUP,)
+
+    def idle_time(self) -> float:
+        return MAX_IDLE_SECONDS
+
+    def installed(self) -> None:
+        """Replace the configured values that are former ones. Raises CannotStart."""
+        try:
+            recorded = read_changes(self._path, self._server.files)
+        except (OSError, ValueError) as error:
+            raise CannotStart(
+                f"{self._path} cannot be read: {error}. Without it, a retired password could be "
+                "valid again. Put the current password and secret into the configuration, and "
+                "delete the file."
+            ) from None
+        self._configured = {kind: self._hash_values(kind) for kind in (SECRET, PASSWORD)}
+        for kind, configured in self._configured.items():
+            change = recorded.get(kind)
+            # A value that this server has never had is an edit by the operator, which prevails.
+            if change is not None and configured & change.known:
+                self._changes[kind] = change
+                self._apply(kind, change)
+                if configured - self._hash_values(kind):
+                    self._config.warn(
+                        f"The configured {kind} has been replaced by the one in {self._path}."
+                    )
+        if self._changes != recorded:
+            with contextlib.suppress(OSError):  # the next start decides the same
+                write_changes(self._path, self._changes, self._server.files)
+
+    # What differs between the kinds of servers.
+
+    def authorize(self, session: Session) -> None:
+        """Raise ReplyError unless a client may use the command. A node has done so earlier."""
+
+    def has_own_password(self) -> bool:
+        """Return whether `requirepass` is unrelated to the password of the nodes."""
+        return False
+
+    def list_logins(self) -> list[str]:
+        """Return the passwords with which this server logs in to others as the default user."""
+        return [self._config.text(name) for name in self._list_login_directives()]
+
+    def renew_logins(self, kind: str, change: CredentialChange) -> None:
+        """Replace such passwords outside of the directives. These have been changed already."""
+
+    # Reading and changing the values.
+
+    def _list_login_directives(self) -> list[str]:
+        text = self._config.text
+        return [name for name, user in LOGIN_DIRECTIVES.items() if text(user) in DEFAULT_NAMES]
+
+    def _hash_passwords(self) -> set[str]:
+        if self.has_own_password():
+            return set()
+        return {digest.decode() for digest in self.engine.users.default.passwords}
+
+    def _list_values(self, kind: str) -> list[str]:
+        """Return the values that this server has in plain text, the main one first."""
+        secrets = [self._config.text(name) for name in SECRET_DIRECTIVES]
+        if kind == SECRET:
+            return list(filter(None, secrets)) if secrets[0] else []
+        own = [self._config.text("requirepass")] if self._hash_passwords() else []
+        logins = [each for each in self.list_logins() if each not in secrets]
+        return list(filter(None, [*own, *logins]))
+
+    def _hash_values(self, kind: str) -> set[str]:
+        hashes = set(map(hash_value, self._list_values(kind)))
+        return hashes | self._hash_passwords() if kind == PASSWORD else hashes
+
+    def _find_change(self, kind: str) -> CredentialChange | None:
+        """Return the recorded change, unless another command has overwritten its new value."""
+        change = self._changes.get(kind)
+        if change is None or (kind == PASSWORD and not self._hash_passwords()):
+            return change
+        values = self._hash_passwords() if kind == PASSWORD else self._hash_values(kind)
+        return change if hash_value(change.new) in values or not values else None
+
+    def _begin(self, kind: str, new: str) -> CredentialChange:
+        current = self._hash_values(kind)
+        last = self._changes.get(kind)
+        former = self._configured[kind] | (last.known if last else set())
+        return CredentialChange(
+            ADD,
+            next(iter(self._list_values(kind)), new),
+            new,
+            replaced=sorted(current),
+            retired=sorted(former - current - {hash_value(new)}),
+            accepted=sorted(self._hash_passwords()) if kind == PASSWORD else [],
+        )
+
+    def _apply(self, kind: str, change: CredentialChange) -> None:
+        config, default = self._config, self.engine.users.default
+        names = self._list_login_directives()
+        if kind == SECRET:
+            # Where the password has also served as the secret, these logins follow the password.
+            names = [name for name in names if config.text(name) != config.text("requirepass")]
+            names.append("cluster-secret")
+        passwords = self._hash_passwords() if kind == PASSWORD else set()
+        if passwords & change.known:
+            names.append("requirepass")
+        values = {name: change.renew(config.text(name)) for name in names}
+        previous = config.text("cluster-previous-secret")
+        if kind == SECRET and hash_value(values["cluster-secret"]) in change.known:
+            if not previous or hash_value(previous) in change.known:
+                second = change.new if change.stage == ADD else change.old
+                values["cluster-previous-secret"] = "" if change.stage == RETIRE else second
+        config.set([(name, value) for name, value in values.items() if value != config.text(name)])
+        if passwords & change.known:
+            kept = [] if change.stage == RETIRE else change.accepted
+            wanted = [*kept, hash_value(change.new), *sorted(passwords - change.known)]
+            default.passwords = dict.fromkeys(digest.encode() for digest in wanted)
+        self.renew_logins(kind, change)
+
+    @GROUP.command(
+        "credentials",
+        -2,
+        "admin noscript loading stale no_multi",
+        since="7.4.0",
+        complexity="O(1)",
+        summary="Reports or advances a change of this server's password or cluster secret. "
+        "Only Sentrio has this command.",
+        syntax="<PASSWORD | SECRET> [<ADD | USE | RETIRE> value]",
+    )
+    def credentials(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Enter a stage, or else return the last change's stage and value and the former hashes."""
+        words = [decode(word) for word in argv]
+        argv[2:] = [REDACTED] * len(argv[2:])
+        self.authorize(ctx)
+        kind = words[1].lower()
+        if kind not in (PASSWORD, SECRET) or len(words) not in (2, 4):
+            raise ReplyError(SYNTAX_ERROR)
+        change = self._find_change(kind)
+        if len(words) == 2:
+            last = self._changes.get(kind)
+            hashes = self._hash_values(kind) | self._configured[kind]
+            hashes |= last.known if last else set()
+            return Map(
+                [
+                    *(b"stage", encode(change.stage if change else "")),
+                    *(b"value", encode(change.new if change else "")),
+                    *(b"hashes", [digest.encode() for digest in sorted(hashes)]),
+                ]
+            )
+        stage, new = words[2].lower(), words[3]
+        if stage not in STAGES or not new:
+            raise ReplyError(SYNTAX_ERROR)
+        if change is None or change.new != new:
+            change = self._begin(kind, new)
+        # No stage is left for an earlier one, or a delayed request would revive the old value.
+        change = replace(change, stage=max(stage, change.stage, key=STAGES.index))
+        try:
+            write_changes(self._path, self._changes | {kind: change}, self._server.files)
+        except OSError as error:
+            details = encode(self._path), encode(explain(error))
+            raise ReplyError(refusals.CREDENTIALS_NOT_SAVED % details) from None
+        self._changes[kind] = change
+        self._apply(kind, change)
+        self.engine.log.notice(f"The change of the {kind} has reached the stage {change.stage}.")
+        return OK

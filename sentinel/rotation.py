@@ -1,0 +1,50 @@
+"""Lets a change of the password or the cluster secret reach a sentinel's logins."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from sentrio.node.config.credentials import SECRET
+from sentrio.node.config.logins import find_control_secret
+from sentrio.node.services.access.rotation import DEFAULT_NAMES, CredentialRotation
+
+if TYPE_CHECKING:
+    from sentrio.node.config.credentials import CredentialChange
+    from sentrio.node.server.server import Server
+    from sentrio.sentinel.driver import SentinelDriver
+    from sentrio.sentinel.machine.state import MonitorOptions
+
+
+class SentinelRotation(CredentialRotation):
+    """Also renews `auth-pass` and `sentinel-pass`. Open links stay logged in, and are kept."""
+
+    def __init__(self, server: Server, driver: SentinelDriver) -> None:
+        super().__init__(server)
+        self._driver = driver
+
+    def _list_options(self) -> list[MonitorOptions]:
+        state = self._driver.state
+        probes = [probe for each in state.clusters.values() for probe in each.probes.values()]
+        options = [master.options for master in (*state.masters.values(), *probes)]
+        options += [cluster.options for cluster in state.clusters.values()]
+        return [each for each in options if each.auth_user in DEFAULT_NAMES]
+
+    def list_logins(self) -> list[str]:
+        state = self._driver.state
+        to_peers = [state.sentinel_pass] if state.sentinel_user in DEFAULT_NAMES else []
+        return [*(options.auth_pass for options in self._list_options()), *to_peers]
+
+    def renew_logins(self, kind: str, change: CredentialChange) -> None:
+        state, config = self._driver.state, self.engine.config
+        state.requirepass = config.raw_bytes("requirepass").decode("utf-8", "replace")
+        state.control_secret = find_control_secret(config)
+
+        def renew(value: str) -> str:
+            is_password = kind == SECRET and value == state.requirepass
+            return value if is_password else change.renew(value)
+
+        for options in self._list_options():
+            options.auth_pass = renew(options.auth_pass)
+        if state.sentinel_user in DEFAULT_NAMES:
+            state.sentinel_pass = renew(state.sentinel_pass)
+        self._driver.machine.unsaved = True

@@ -1,0 +1,148 @@
+"""`sentrio cluster password`: every server follows, and clients and failovers keep working."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from sentrio.testing import SENTRIO, scale_timeout, wait_until
+from tests.plain_clients import Worker, use_redis_py
+from tests.rotations import (
+    NEW,
+    OLD,
+    RotatedCluster,
+    accepts,
+    await_progress,
+    run_cluster,
+    start_worker,
+)
+from tests.wire import OK, Client, Error
+
+ADD = ("cluster", "password", "add", "--yes")
+RETIRE = ("cluster", "password", "retire", "--yes")
+REFUSED = 4
+# A failover must not be mistaken for an outage on a slow machine.
+PATIENT = ("--router-timeout", "120000")
+
+
+def list_accepted(cluster: RotatedCluster, *values: str) -> set[tuple[str, ...]]:
+    """Return which of the values open a server. There is one tuple if all servers agree."""
+    ports = cluster.list_ports()
+    return {tuple(value for value in values if accepts(port, value)) for port in ports}
+
+
+def kill_master(cluster: RotatedCluster, *workers: Worker) -> None:
+    """Kill a master, require its replacement, and start it again with its old command line."""
+    master = next(node for node in cluster.describe()["nodes"] if node["role"] == "master")
+    os.kill(master["process_id"], signal.SIGKILL)
+    await_progress(*workers)
+    assert not any(worker.has_failed for worker in workers), [each.stop() for each in workers]
+    cluster.run("up", "--start", str(master["port"]))
+
+
+@pytest.mark.parametrize("protected", ["yes", pytest.param("no", marks=pytest.mark.long)])
+def test_the_password_and_the_secret_change_under_load(tmp_path: Path, protected: str) -> None:
+    with run_cluster(tmp_path / "up", 1, "--protected-control", protected, *PATIENT) as cluster:
+        secret = cluster.secret
+        with Client(cluster.router) as client:
+            # From now on, starting nodes take these from the catalog.
+            assert client("AUTH", OLD) == client("CONFIG", "SET", "requirepass", OLD) == OK
+            assert client("ACL", "SETUSER", "default", "-lolwut") == OK
+        worker = start_worker(use_redis_py(cluster.router, OLD), 0)
+        try:
+            cluster.run(*ADD, new=NEW)
+            cluster.run(*ADD, "--secret")
+            values = OLD, NEW, secret, cluster.secret
+            kill_master(cluster, worker)
+            assert list_accepted(cluster, *values) == {values}
+            cluster.run(*RETIRE)
+            cluster.run(*RETIRE, "--secret")
+            kill_master(cluster, worker)
+            assert list_accepted(cluster, *values) == {(NEW, cluster.secret)}
+        finally:
+            worker.stop()
+        assert worker.uncertain == 0
+
+        cluster.run("down")
+        (cluster.folder / "secret.conf").write_text(f"cluster-secret {secret}\n")
+        cluster.start()
+        assert list_accepted(cluster, *values) == {(NEW, values[3])}
+        worker = start_worker(use_redis_py(cluster.router, NEW), 1)
+        try:
+            kill_master(cluster, worker)
+        finally:
+            worker.stop()
+        for node in cluster.describe()["nodes"]:
+            with Client(node["port"]) as client:
+                assert client("AUTH", NEW) == OK
+                assert "NOPERM" in repr(client("LOLWUT"))
+        logs = "".join(path.read_text() for path in cluster.folder.rglob("*.log"))
+        assert not [value for value in values if value in cluster.output + logs]
+
+
+@pytest.mark.long
+def test_the_archiver_and_new_nodes_follow_the_secret(tmp_path: Path) -> None:
+    with run_cluster(tmp_path / "up", 1, "--archive", str(tmp_path / "archive")) as cluster:
+        for words in (ADD, RETIRE, (*ADD, "--secret"), (*RETIRE, "--secret")):
+            cluster.run(*words, new="" if "--secret" in words else NEW)
+        cluster.run("up", "--wait", "--shards", "2")
+        assert len(cluster.describe()["nodes"]) == 4
+        assert list_accepted(cluster, OLD, NEW, cluster.secret) == {(NEW, cluster.secret)}
+        new_nodes = [node["port"] for node in cluster.describe()["nodes"][2:]]
+
+        def is_followed(port: int) -> bool:
+            with Client(port) as client:
+                assert client("AUTH", cluster.secret) == OK
+                return b"name=sentrio-archiver" in bytes(client("CLIENT", "LIST"))  # type: ignore[arg-type]
+
+        wait_until(lambda: any(map(is_followed, new_nodes)), "the archiver at the new shard", 120)
+
+
+def test_refusals_and_the_folder_of_a_deployment(tmp_path: Path) -> None:
+    folder = tmp_path / "sentrio-deployment"
+    hosts = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
+    command = [*SENTRIO, "deploy", *hosts, "--dir", str(folder)]
+    subprocess.run(command, check=True, capture_output=True, timeout=scale_timeout(120))
+
+    def read_folder() -> dict[Path, str]:
+        return {path: path.read_text() for path in folder.rglob("*") if path.is_file()}
+
+    def refuse(*words: str, new: str = "") -> str:
+        done = cluster.attempt(*words, new=new)
+        assert done.returncode == REFUSED, done.stdout + done.stderr
+        return done.stdout
+
+    with run_cluster(tmp_path / "up", 1) as cluster:
+        assert "SENTRIO_NEW_PASSWORD" in refuse(*ADD)  # the folder is another cluster's
+        assert "password add" in refuse(*RETIRE)
+        assert "16 to 512" in refuse(*ADD, new="short")
+        for port in (cluster.router, *cluster.list_ports()[1:3]):
+            with Client(port) as client:
+                assert client("AUTH", OLD) == OK
+                reply = client("CREDENTIALS", "SECRET")
+                assert isinstance(reply, Error)
+                assert b"reserved for operators" in reply.text
+
+        generated = json.loads((folder / "deployment.json").read_text())["password"]
+        for path, text in read_folder().items():
+            path.write_text(text.replace(generated, OLD))
+        before = read_folder()
+        cluster.run(*ADD)
+        new = json.loads((folder / "deployment.json").read_text())["password"]
+        assert read_folder() == {path: text.replace(OLD, new) for path, text in before.items()}
+        assert "Finish that change" in refuse(*ADD, new=NEW)
+
+        sentinel = cluster.describe()["sentinels"][0]
+        os.kill(sentinel["process_id"], signal.SIGKILL)
+        assert sentinel["address"] in refuse(*RETIRE)
+        cluster.run("up", "--start", str(sentinel["port"]))
+        assert list_accepted(cluster, OLD, new) == {(OLD, new)}
+        cluster.run(*RETIRE)
+        assert list_accepted(cluster, OLD, new) == {(new,)}
+        assert not json.loads(cluster.run(*RETIRE, "--json"))["changed"]
+        assert new not in cluster.output
