@@ -34,7 +34,9 @@ def run(servers: Servers, shards: int, clients: int) -> Iterator[Table]:
     packages = install_packages(ROOT / ".pytest_cache" / "d" / "applications")
     with (
         tempfile.TemporaryDirectory() as name,
-        run_cluster(Path(name, "up"), shards, "--node-command", shlex.join(servers.ours)) as cluster,
+        run_cluster(
+            Path(name, "up"), shards, "--node-command", shlex.join(servers.ours)
+        ) as cluster,
     ):
         numbers = range(clients)
         groups = {

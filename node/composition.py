@@ -123,8 +123,9 @@ def compose(
 ) -> Server:
     """Return a server with everything that a data node has. Raises ConfigFileError.
 
-    ``extend`` returns further components, which are installed after these. ``exit_process`` is called with
-    an exit code when no pending reply may be sent, because a write could not be made durable.
+    ``extend`` returns further components, installed after the node's own.
+    ``exit_process`` is called with an exit code when no pending reply may be sent, because a write
+    could not be made durable.
     """
 
     def build(server: Server) -> list[Component]:

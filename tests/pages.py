@@ -130,7 +130,16 @@ def list_commands() -> dict[str, click.Command]:
         assert command is not None
         found[f"sentrio {name}"] = command
         if isinstance(command, click.Group):
-            found |= {f"sentrio {name} {sub}": each for sub, each in command.commands.items()}
+            found |= _list_subcommands(f"sentrio {name}", command)
+    return found
+
+
+def _list_subcommands(words: str, group: click.Group) -> dict[str, click.Command]:
+    found: dict[str, click.Command] = {}
+    for name, command in group.commands.items():
+        found[f"{words} {name}"] = command
+        if isinstance(command, click.Group):
+            found |= _list_subcommands(f"{words} {name}", command)
     return found
 
 

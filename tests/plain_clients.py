@@ -24,7 +24,9 @@ Execute = Callable[[Sequence[Sequence[str]]], Sequence[str]]
 
 def use_redis_py(port: int, password: str | None = None) -> Execute:
     """Return a connection of redis-py."""
-    client: Any = Redis(port=port, password=password, socket_timeout=scale_timeout(60), decode_responses=True)
+    client: Any = Redis(
+        port=port, password=password, socket_timeout=scale_timeout(60), decode_responses=True
+    )
 
     def execute(requests: Sequence[Sequence[str]]) -> list[str]:
         pipe = client.pipeline(transaction=False)

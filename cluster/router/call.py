@@ -12,7 +12,10 @@ NO_SLOT: Final = -1
 MULTI_SLOT: Final = -2
 # Commands that the router executes, including those of their subcommands that have no handler.
 LOCAL: Final = frozenset(
-    (*(b"client", b"command", b"credentials", b"echo", b"lolwut"), *(b"multi", b"ping", b"quit", b"time"))
+    (
+        *(b"client", b"command", b"credentials", b"echo", b"lolwut"),
+        *(b"multi", b"ping", b"quit", b"time"),
+    )
 )
 
 

@@ -92,7 +92,7 @@ class Users:
         return self._find_by_token(name, password) if password.startswith(PREFIX) else None
 
     def _find_by_token(self, name: bytes, token: bytes) -> User | None:
-        """Return the user of a router's token. No key gives more rights than it has as a password."""
+        """Return the user of a router's token. A key gives no more rights than as a password."""
         if any(is_signed(token, secret, name) for secret in self._secrets):
             if token.startswith(OPERATOR_PREFIX):
                 return self.operator

@@ -73,7 +73,7 @@ def hash_value(value: str) -> str:
 
 
 def read_changes(path: str, files: Files = SYSTEM_FILES) -> dict[str, CredentialChange]:
-    """Return the changes by PASSWORD and SECRET; none without a file. Raises OSError, ValueError."""
+    """Return the changes by kind, or none without a file. Raises OSError, ValueError."""
     try:
         content = json.loads(read_file(path, files))
         return {kind: CredentialChange(**fields) for kind, fields in content.items()}

@@ -31,6 +31,9 @@ EXAMPLES: Final = sorted(list_examples(), key=lambda line: line.page == "sentrio
 SANDBOXED: Final = [page for page in PAGES if page not in (PRODUCTION_GUIDE, KUBERNETES_GUIDE)]
 LINES: Final = [*(line for page in SANDBOXED for line in list_command_lines(page)), *EXAMPLES]
 
+TOOL_PAGES: Final = [
+    *dict.fromkeys(each.page for each in EXAMPLES if each.page.startswith("sentrio cluster "))
+]
 # Pages that share a sandbox, in this order. Each other page has its own.
 TOGETHER: Final = (
     (
@@ -39,7 +42,8 @@ TOGETHER: Final = (
     ),
     ("docs/reference/cli.md", "sentrio cli --help"),
     ("sentrio node --help", "sentrio sentinel --help"),
-    (*dict.fromkeys(line.page for line in EXAMPLES if line.page.startswith("sentrio cluster ")),),
+    tuple(page for page in TOOL_PAGES if "password" not in page),
+    tuple(page for page in TOOL_PAGES if "password" in page),
 )
 
 # Their examples start one cluster after another, with options that test_up.py tries, too.
@@ -137,6 +141,9 @@ STAGES: Final = {
         done
         start_redis 127.0.0.1 6379
         redis-cli SET greeting hello""",
+    "sentrio cluster password add": """
+        export SENTRIO_NEW_PASSWORD=the-second-password
+        sentrio up --wait --shards 1 --console no --password the-first-password""",
     "sentrio cluster check": """
         printf '%s\\n' 'port 27000' 'sentinel monitor-cluster shop 127.0.0.1 7000 1' >sentinel.conf
         sentrio sentinel sentinel.conf

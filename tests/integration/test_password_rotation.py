@@ -21,13 +21,13 @@ from tests.rotations import (
     run_cluster,
     start_worker,
 )
-from tests.wire import OK, Client, Error
+from tests.wire import OK, Client, Error, info
 
 ADD = ("cluster", "password", "add", "--yes")
 RETIRE = ("cluster", "password", "retire", "--yes")
 REFUSED = 4
 # A failover must not be mistaken for an outage on a slow machine.
-PATIENT = ("--router-timeout", "120000")
+LONG_TIMEOUT = ("--router-timeout", "120000")
 
 
 def list_accepted(cluster: RotatedCluster, *values: str) -> set[tuple[str, ...]]:
@@ -41,20 +41,24 @@ def kill_master(cluster: RotatedCluster, *workers: Worker) -> None:
     master = next(node for node in cluster.describe()["nodes"] if node["role"] == "master")
     os.kill(master["process_id"], signal.SIGKILL)
     await_progress(*workers)
-    assert not any(worker.has_failed for worker in workers), [each.stop() for each in workers]
+    assert not any(worker.has_failed for worker in workers)  # stopping it raises the error
     cluster.run("up", "--start", str(master["port"]))
 
 
 @pytest.mark.parametrize("protected", ["yes", pytest.param("no", marks=pytest.mark.long)])
 def test_the_password_and_the_secret_change_under_load(tmp_path: Path, protected: str) -> None:
-    with run_cluster(tmp_path / "up", 1, "--protected-control", protected, *PATIENT) as cluster:
+    with run_cluster(
+        tmp_path / "up", 1, "--protected-control", protected, *LONG_TIMEOUT
+    ) as cluster:
         secret = cluster.secret
         with Client(cluster.router) as client:
             # From now on, starting nodes take these from the catalog.
             assert client("AUTH", OLD) == client("CONFIG", "SET", "requirepass", OLD) == OK
             assert client("ACL", "SETUSER", "default", "-lolwut") == OK
         worker = start_worker(use_redis_py(cluster.router, OLD), 0)
+        idle, operator = Client(cluster.router), Client(cluster.router)
         try:
+            assert idle("AUTH", OLD) == operator("AUTH", secret) == OK
             cluster.run(*ADD, new=NEW)
             cluster.run(*ADD, "--secret")
             values = OLD, NEW, secret, cluster.secret
@@ -64,7 +68,13 @@ def test_the_password_and_the_secret_change_under_load(tmp_path: Path, protected
             cluster.run(*RETIRE, "--secret")
             kill_master(cluster, worker)
             assert list_accepted(cluster, *values) == {(NEW, cluster.secret)}
+            # Each keeps its own rights, on connections that are opened only now.
+            for client, may_change in ((idle, protected == "no"), (operator, True)):
+                assert client("SELECT", 1) == OK
+                assert (client("CONFIG", "SET", "hz", 10) == OK) == may_change
         finally:
+            idle.close()
+            operator.close()
             worker.stop()
         assert worker.uncertain == 0
 
@@ -93,14 +103,14 @@ def test_the_archiver_and_new_nodes_follow_the_secret(tmp_path: Path) -> None:
         cluster.run("up", "--wait", "--shards", "2")
         assert len(cluster.describe()["nodes"]) == 4
         assert list_accepted(cluster, OLD, NEW, cluster.secret) == {(NEW, cluster.secret)}
-        new_nodes = [node["port"] for node in cluster.describe()["nodes"][2:]]
 
-        def is_followed(port: int) -> bool:
+        def is_archived(port: int) -> bool:
             with Client(port) as client:
                 assert client("AUTH", cluster.secret) == OK
-                return b"name=sentrio-archiver" in bytes(client("CLIENT", "LIST"))  # type: ignore[arg-type]
+                return int(info(client).get("archive_age_seconds", -1)) >= 0
 
-        wait_until(lambda: any(map(is_followed, new_nodes)), "the archiver at the new shard", 120)
+        ports = [node["port"] for node in cluster.describe()["nodes"][2:]]
+        wait_until(lambda: any(map(is_archived, ports)), "the archiver at the new shard", 60)
 
 
 def test_refusals_and_the_folder_of_a_deployment(tmp_path: Path) -> None:

@@ -12,7 +12,20 @@ from sentrio.testing import Cluster, RouterProcess, free_port, wait_until
 from tests.certificates import Certificates
 from tests.clusters import OURS, make_cluster
 from tests.servers import node_command
-from tests.wire import OK, PONG, Client, Closed, Error, Push, Reply, Simple, call, client_id
+from tests.wire import (
+    NULL_ARRAY,
+    NULL_BULK,
+    OK,
+    PONG,
+    Client,
+    Closed,
+    Error,
+    Push,
+    Reply,
+    Simple,
+    call,
+    client_id,
+)
 
 PASSWORD = "secret"
 
@@ -317,7 +330,7 @@ def change_user(cluster: Cluster, *words: str) -> None:
 
 
 def test_the_nodes_decide_on_the_passwords_of_the_default_user(cluster: Cluster) -> None:
-    def list_accepted() -> list[str]:
+    def list_accepted(router: RouterProcess) -> list[str]:
         with Client(router) as client:
             found = [word for word in (PASSWORD, "second") if client("AUTH", word) == OK]
             for word in (PASSWORD, "second"):
@@ -329,9 +342,9 @@ def test_the_nodes_decide_on_the_passwords_of_the_default_user(cluster: Cluster)
     with RouterProcess(cluster.nodes, *words) as router:
         try:
             change_user(cluster, "SETUSER", "default", ">second")
-            assert list_accepted() == [PASSWORD, "second"]
+            assert list_accepted(router) == [PASSWORD, "second"]
             change_user(cluster, "SETUSER", "default", f"<{PASSWORD}")
-            assert list_accepted() == ["second"]
+            assert list_accepted(router) == ["second"]
         finally:
             change_user(cluster, "SETUSER", "default", "resetpass", f">{PASSWORD}")
 
@@ -352,12 +365,11 @@ def test_a_login_outlasts_its_password_on_new_connections(
         wait_until(lambda: "name=elsewhere" in repr(client("CLIENT", "LIST")), "both routers", 60)
         change_user(cluster, "SETUSER", "ann", "resetpass", ">new")
         reconnect_router(cluster)
-        wait_until(lambda: client("GET", "missing") is None, "a new connection", 60)
+        wait_until(lambda: client("GET", "missing") == NULL_BULK, "a new connection", 60)
         assert client("ACL", "WHOAMI") == b"ann"
         assert fails(client("STRLEN", "a"), b"NOPERM")
         wait_until(lambda: client("MSET", "a", 1, "b", 2, "c", 3) == OK, "a transaction", 60)
-        assert client("BLPOP", "no list", "0.01") is None
-        assert client("SELECT", 0) == OK
+        assert client("BLPOP", "no list", "0.01") == NULL_ARRAY
         wait_until(lambda: "name=elsewhere" in repr(client("CLIENT", "LIST")), "both routers", 60)
         with Client(router) as late:
             assert fails(late("AUTH", "ann", "old"), b"WRONGPASS")

@@ -10,12 +10,13 @@ from sentrio.cluster.operator.deployment.renewal import FOLLOW_VARIABLE, renew_c
 from sentrio.node.acl.tokens import make_token
 from sentrio.node.client.login import Credentials
 from sentrio.node.server.process import CannotStart
-from tests.local_server import LocalServer
+from tests.inprocess import LocalServer
 from tests.wire import OK
 
 
 def start(folder: Path, password: str = "a", *lines: str) -> LocalServer:
-    return LocalServer(f"dir {folder}", f"requirepass {password}", "cluster-secret s", *lines)
+    text = "\n".join([f"dir {folder}", f"requirepass {password}", "cluster-secret s", *lines])
+    return LocalServer(file=text.encode())
 
 
 def list_accepted(server: LocalServer) -> str:
@@ -44,6 +45,15 @@ def test_each_stage_outlasts_a_restart_with_the_first_password(tmp_path: Path) -
     assert (tmp_path / "credentials.json").stat().st_mode & 0o077 == 0
 
 
+def test_retiring_leaves_only_the_new_password(tmp_path: Path) -> None:
+    with start(tmp_path) as server:
+        change(server, "PASSWORD", "b", "USE")
+        client = server.connect()
+        assert client("AUTH", "b") == client("ACL", "SETUSER", "default", ">c") == OK
+        change(server, "PASSWORD", "b", "RETIRE")
+        assert list_accepted(server) == "bs"
+
+
 def test_an_edited_password_prevails_and_ends_the_record(tmp_path: Path) -> None:
     with start(tmp_path) as server:
         change(server, "PASSWORD", "b", "RETIRE")
@@ -61,7 +71,11 @@ def test_a_damaged_record_prevents_the_start(tmp_path: Path) -> None:
 def test_a_program_follows_the_secret(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(FOLLOW_VARIABLE, str(tmp_path / "credentials.json"))
     with start(tmp_path) as server:
-        for stage, accepted, login in (("ADD", "ast", "s"), ("USE", "ast", "t"), ("RETIRE", "at", "t")):
+        for stage, accepted, login in (
+            ("ADD", "ast", "s"),
+            ("USE", "ast", "t"),
+            ("RETIRE", "at", "t"),
+        ):
             change(server, "SECRET", "t", stage)
             assert list_accepted(server) == accepted
             assert renew_credentials(Credentials("", "s")).password == login

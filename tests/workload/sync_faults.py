@@ -15,8 +15,8 @@ import trio
 
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import parse_view
-from sentrio.node.protocol.slots import key_slot
 from sentrio.node.config.credentials import STAGES
+from sentrio.node.protocol.slots import key_slot
 from tests.workload import faults
 from tests.workload.deployment import (
     ENDS_OF_MOVES,

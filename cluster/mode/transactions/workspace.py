@@ -48,8 +48,7 @@ from sentrio.cluster.mode.transactions.in_place import (
 )
 from sentrio.cluster.mode.transactions.scratch import make_session
 from sentrio.cluster.mode.transactions.transfers import Transfers
-from sentrio.node.acl.user import User
-from sentrio.node.acl.user import digest_password
+from sentrio.node.acl.user import User, digest_password
 from sentrio.node.acl.users import DEFAULT
 from sentrio.node.engine import command as commands
 from sentrio.node.engine.command import Command, Group, wrong_arity

@@ -204,7 +204,13 @@ def format_archiver_environment(plan: DeploymentPlan, variables: Mapping[str, st
 
 def format_form_environment(plan: DeploymentPlan) -> str:
     """Return the file FORM_ENVIRONMENT, which keeps the password off the command line."""
-    return _join([f"SENTRIO_AUTH={plan.operator_password}", FOLLOW_LINE, f"XDG_STATE_HOME={DATA_FOLDER}/form"])
+    return _join(
+        [
+            f"SENTRIO_AUTH={plan.operator_password}",
+            FOLLOW_LINE,
+            f"XDG_STATE_HOME={DATA_FOLDER}/form",
+        ]
+    )
 
 
 def _describe_access(

@@ -106,9 +106,6 @@ def cluster() -> None:
     """
 
 
-cluster.add_command(password)
-
-
 @cluster.command(
     exit_codes=EXIT_CODES,
     examples={
@@ -872,3 +869,6 @@ def restore(
         run_command(work, display)
     else:
         runner(work)
+
+
+cluster.add_command(password)

@@ -46,8 +46,8 @@ def password() -> None:
 @password.command(
     cls=EntryCommand,
     examples={
-        "sentrio cluster password add 7000": "Add the password in SENTRIO_NEW_PASSWORD.",
-        "sentrio cluster password add 7000 --secret": "Add that value as a cluster secret instead.",
+        "sentrio cluster password add --secret --dry-run": "Show the plan for the cluster secret.",
+        "sentrio cluster password add": "Add the password in SENTRIO_NEW_PASSWORD.",
     },
 )
 @_password_options
@@ -63,8 +63,7 @@ def add(entry: Address | None, **options: Any) -> None:
 @password.command(
     cls=EntryCommand,
     examples={
-        "sentrio cluster password retire 7000": "Leave only the password that was added last.",
-        "sentrio cluster password retire 7000 --secret": "Do the same for the cluster secret.",
+        "sentrio cluster password retire": "Leave only the password that was added last.",
     },
 )
 @_password_options

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.local.plan import SECRET_NAME
-from sentrio.node.config.credentials import PASSWORD, SECRET, hash_value
+from sentrio.node.config.credentials import PASSWORD, SECRET
 from sentrio.node.protocol.words import split_words
 from sentrio.node.system.replacement import replace_file
 
@@ -38,13 +38,15 @@ class CredentialFiles:
             if not self.has_hosts:
                 replace_file(str(self.readable), f"cluster-secret {new}\n".encode(), 0o600)
                 return
-            # Writing the folder anew would issue certificates, and lose the archive's keys. The
+            # Writing the folder again would issue certificates, and lose the archive's keys. The
             # plan comes last, since it tells a repeated run what to look for.
             paths = [path for path in self.folder.rglob("*") if path.suffix in TEXT_SUFFIXES]
             for path in (*filter(Path.is_file, paths), self.folder / PLAN_NAME):
                 content = path.read_bytes()
                 if self.value.encode() in content:
-                    replace_file(str(path), content.replace(self.value.encode(), new.encode()), 0o600)
+                    replace_file(
+                        str(path), content.replace(self.value.encode(), new.encode()), 0o600
+                    )
         except OSError as error:
             raise Failed(
                 f"{error.filename or self.folder}: {error.strerror}. Run this command again once "
@@ -52,11 +54,8 @@ class CredentialFiles:
             ) from None
 
 
-def find_files(folders: Sequence[Path], kind: str, hashes: Collection[str]) -> list[CredentialFiles]:
-    """Return those of the folders that belong to the cluster. Raises Refused.
-
-    They are recognized by their value, which is among the ``hashes`` that the servers report.
-    """
+def find_files(folders: Sequence[Path], kind: str) -> list[CredentialFiles]:
+    """Return those of the folders that hold a value of this kind. Raises Refused."""
     found = []
     for folder in folders:
         try:
@@ -64,8 +63,8 @@ def find_files(folders: Sequence[Path], kind: str, hashes: Collection[str]) -> l
                 value = json.loads((folder / PLAN_NAME).read_bytes())[PLAN_FIELDS[kind]]
                 found.append(CredentialFiles(folder, True, value))
             elif kind == SECRET and (folder / SECRET_NAME).exists():
-                _, word = split_words((folder / SECRET_NAME).read_bytes().strip()) or ()
+                word = (split_words((folder / SECRET_NAME).read_bytes().strip()) or [])[1]
                 found.append(CredentialFiles(folder, False, word.decode(errors="surrogateescape")))
-        except (OSError, ValueError, KeyError, TypeError) as error:
+        except (OSError, ValueError, LookupError, TypeError) as error:
             raise Refused(f"The files in {folder} cannot be read: {error}. Restore them.") from None
-    return [each for each in found if hash_value(each.value) in hashes]
+    return found

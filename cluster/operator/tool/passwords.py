@@ -30,7 +30,7 @@ from sentrio.node.client.codec import parse_pairs
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable, WrongPassword
 from sentrio.node.client.login import Credentials
-from sentrio.node.config.credentials import ADD, PASSWORD, RETIRE, SECRET, STAGES, USE
+from sentrio.node.config.credentials import ADD, PASSWORD, RETIRE, SECRET, STAGES, USE, hash_value
 
 NEW_VARIABLE: Final = "SENTRIO_NEW_PASSWORD"
 VALID_VALUE: Final = re.compile(r"[A-Za-z0-9._~-]{16,512}")
@@ -100,15 +100,16 @@ class _Rotation:
         self._display = display
         self._connections = connections
         self._noun = NOUNS[request.kind]
-        self._command = "`sentrio cluster password {}" + " --secret" * (request.kind == SECRET) + "`"
+        self._command = (
+            "`sentrio cluster password {}" + " --secret" * (request.kind == SECRET) + "`"
+        )
         self._servers: list[_Server] = []
         self._settings: dict[str, str] = {}  # of the first node
 
     async def run(self) -> dict[str, Any]:
         request, display = self._request, self._display
         await self._survey()
-        known = {digest for server in self._servers for digest in server.hashes}
-        files = find_files(request.folders, request.kind, known)
+        files = self._find_own_files()
         new = self._choose_retained() if request.is_retiring else self._choose_new(files)
         stages = STAGES if request.is_retiring else STAGES[:-1]
         due = {s: [each for each in self._servers if not each.has_reached(s, new)] for s in stages}
@@ -183,19 +184,19 @@ class _Rotation:
         pool = self._pool
         values = dict.fromkeys(server.value for server in self._servers if server.value)
         logins = [pool.credentials, *(Credentials("", value) for value in values)]
-        for credentials in logins:
-            connection = pool.open_anonymous(address, pool.timeout)
-            self._connections.callback(connection.close)
+        connection = pool.open_anonymous(address, pool.timeout)
+        self._connections.callback(connection.close)
+        while True:
+            user, password = logins.pop(0)
             # With the name, AUTH also succeeds at a sentinel that needs no password.
-            if credentials.password:
-                connection.credentials = credentials._replace(user=credentials.user or "default")
+            connection.credentials = Credentials(user or "default", password)
             try:
                 await connection.connect()
-                break
             except WrongPassword:
-                if credentials is logins[-1]:
+                if not logins:
                     raise
-        return connection
+            else:
+                return connection
 
     async def _add_sentinels(self, node: Address) -> None:
         """Add the sentinels that a node names or hears, and all that these know."""
@@ -251,6 +252,19 @@ class _Rotation:
                     removal = f"send each node CLUSTER ROUTERS FORGET {router.address}"
                     raise self._refuse_missing(str(error), removal) from None
 
+    def _find_own_files(self) -> list[CredentialFiles]:
+        """Return the folders whose value the servers have or had. Raises Refused."""
+        known = {digest for server in self._servers for digest in server.hashes}
+        own = []
+        for each in find_files(self._request.folders, self._request.kind):
+            if hash_value(each.value) in known:
+                own.append(each)
+            else:
+                self._display.warn(
+                    f"{each.folder} stays as it is, since this cluster never had its {self._noun}."
+                )
+        return own
+
     # The new value.
 
     def _find_pending(self) -> str:
@@ -300,7 +314,9 @@ class _Rotation:
                 "secret first, with --secret."
             )
         if new in (password, secret):
-            raise Refused(f"{NEW_VARIABLE} is in use as the password or the secret. Choose another.")
+            raise Refused(
+                f"{NEW_VARIABLE} is in use as the password or the secret. Choose another."
+            )
 
     def _choose_retained(self) -> str:
         """Return the value that stays valid. Raises Refused."""
@@ -319,7 +335,7 @@ class _Rotation:
     # What remains after the stages.
 
     async def _update_catalog(self) -> None:
-        """Renew what was once set through a router, since starting nodes take it from the catalog."""
+        """Renew what was set through a router, since starting nodes take it from the catalog."""
         node = self._servers[0].connection
         shared = {(row[0], row[1]) for row in await node.call("CLUSTER", "SETTINGS")}
         # Setting `requirepass` removes all other passwords.

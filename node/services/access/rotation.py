@@ -212,6 +212,8 @@ class CredentialRotation(Component):
             change = self._begin(kind, new)
         # No stage is left for an earlier one, or a delayed request would revive the old value.
         change = replace(change, stage=max(stage, change.stage, key=STAGES.index))
+        if stage == RETIRE:  # ACL SETUSER may have added passwords since the change began
+            change.replaced = sorted({*change.replaced, *self._hash_values(kind)})
         try:
             write_changes(self._path, self._changes | {kind: change}, self._server.files)
         except OSError as error:
