@@ -115,7 +115,7 @@ def test_commands_and_options_exist(path: Path) -> None:
     directives = {f"--{directive.name}" for directive in make_config().directives()}
     directives.add("--loadmodule")
     for words in map(str.split, re.findall(r"`(sentrio [^`]+)`", text)):
-        name = " ".join(words[:3])
+        name = " ".join(words[:4])
         while name not in COMMANDS:
             name = name.rpartition(" ")[0]
         command = COMMANDS[name]
