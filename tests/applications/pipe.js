@@ -6,6 +6,8 @@ const { connect } = require("./connect.js");
 
 async function main() {
   const db = connect({ maxRetriesPerRequest: 0, password: process.env.REDIS_PASSWORD });
+  // Requests report their own errors. The server may stop before the input ends.
+  db.on("error", () => {});
   for await (const line of readline.createInterface({ input: process.stdin })) {
     const requests = JSON.parse(line).map(([name, ...words]) => [name.toLowerCase(), ...words]);
     const replies = await db.pipeline(requests).exec();
