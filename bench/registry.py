@@ -35,6 +35,7 @@ MODULES: Final = PUBLISHED | {
     "json": "bench.documents",
     "migrate": "bench.migration",
     "module-api": "bench.module_api",
+    "passwords": "bench.passwords",
     "queues": "bench.queues.comparison",
     "replication": "bench.replication",
     "scale": "bench.scale",

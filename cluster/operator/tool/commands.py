@@ -35,6 +35,7 @@ from sentrio.cluster.operator.tool.options import (
     sentinel_option,
     take_move_options,
 )
+from sentrio.cluster.operator.tool.password_commands import password
 from sentrio.help import CliGroup
 
 if TYPE_CHECKING:
@@ -829,3 +830,6 @@ def restore(
         run_command(work, display)
     else:
         runner(work)
+
+
+cluster.add_command(password)
