@@ -28,7 +28,7 @@ class Binding:
         self.server = server
         self.pool = pool
         self.logs_results = False  # even of deterministic commands: a replica has another release
-        # Why the module must not write, as a replica cannot read its values. There is no error code.
+        # Why the module must not write, without an error code: a replica cannot read its values.
         self.refusal = b""
 
 

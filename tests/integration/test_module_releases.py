@@ -93,7 +93,7 @@ def test_clients_of_a_router_wait_until_a_replica_can_read_the_format(tmp_path: 
 
         wait_until(is_refused, "the master to notice its replica's release")
         script = "redis.call('INCR', KEYS[1]) return redis.call('TILL.ADD', KEYS[2], 10)"
-        requests = [
+        requests: list[tuple[str | int, ...]] = [
             ("TILL.ADD", "a", 10),
             ("TILL.MOVE", "b", "a"),
             ("EVAL", script, 2, "{a}count", "a"),

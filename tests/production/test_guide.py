@@ -187,7 +187,7 @@ def load_a_module(site: Site, _: Writer) -> None:
     site.follow("Load modules")
     site.check(shards=3)
     with closing(site.connect()) as client:
-        assert client.execute_command("TALLY.TOP", "missing") in ([], {})
+        assert client.eval("return #redis.call('TALLY.TOP', KEYS[1])", 1, "missing") == 0
         client.config_rewrite()
 
 

@@ -105,7 +105,11 @@ class MixedReleases(Component):
         elif command.name == b"exec" and session.transaction is not None:
             for queued in session.transaction.queue:
                 is_script = queued.command.name in WRITING_SCRIPTS
-                formats += self._unreadable if is_script else self._list_formats(queued.command, queued.argv)
+                formats += (
+                    self._unreadable
+                    if is_script
+                    else self._list_formats(queued.command, queued.argv)
+                )
         for each in formats:
             if text := self._unreadable.get(each):
                 return Error(b"TRYAGAIN " + text)

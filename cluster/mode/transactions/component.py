@@ -34,8 +34,8 @@ from sentrio.node.engine.component import MAX_IDLE_SECONDS
 from sentrio.node.engine.guards import STAGE_ROUTE
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.keyspace.keyspace import STAGED_PREFIX
-from sentrio.node.protocol.retries import MIXED_RELEASES
 from sentrio.node.protocol.resp import Reply, encode_request
+from sentrio.node.protocol.retries import MIXED_RELEASES
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.replication.sync.availability import SyncState
 from sentrio.node.server.barriers import BARRIER_SLOT_LOCKS

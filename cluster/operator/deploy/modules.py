@@ -29,15 +29,16 @@ def check_module(text: str) -> Path:
 
 def add_modules(folder: Path, paths: Sequence[Path]) -> None:
     """Copy modules to a deployment's folder, in place of those with their names. Raises Failed."""
-    try:
-        for path in paths:
-            target = folder / MODULES_NAME / path.name
-            if path.resolve() != target.resolve():
-                folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-                target.parent.mkdir(exist_ok=True)
-                _copy(path, target)
-    except OSError as error:
-        raise Failed(f"The module {path} cannot be copied: {error}") from None
+    for path in paths:
+        target = folder / MODULES_NAME / path.name
+        if path.resolve() == target.resolve():
+            continue
+        try:
+            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            target.parent.mkdir(exist_ok=True)
+            _copy(path, target)
+        except OSError as error:
+            raise Failed(f"The module {path} cannot be copied: {error}") from None
 
 
 def copy_to_host(folder: Path, host_name: str) -> None:
