@@ -40,6 +40,7 @@ class Site:
         self.sections = list(
             dict.fromkeys(each.heading for each in list_command_lines(PRODUCTION_GUIDE))
         )
+        self.first_password = ""  # once it has been changed
         self._state = folder / "shell"
         self._state.touch()
         self._environment = {**os.environ, "PATH": write_program(folder), "HOME": str(folder)}
@@ -88,13 +89,23 @@ class Site:
         machine.destroy()
 
     def connect(
-        self, ip: str = ADDRESS, port: int = 6379, *, retries: bool = False, **options: Any
+        self,
+        ip: str = ADDRESS,
+        port: int = 6379,
+        *,
+        retries: bool = False,
+        follows: bool = False,
+        **options: Any,
     ) -> redis.Redis:
-        """Return a client that verifies the certificate. ``retries`` are redis-py's defaults."""
+        """Return a client that verifies the certificate.
+
+        ``retries`` are redis-py's defaults. With ``follows``, each connection has the newest password.
+        """
         return redis.Redis(
             ip,
             port,
-            password=self.read_plan()["password"],
+            credential_provider=PlannedPassword(self) if follows else None,
+            password=None if follows else self.read_plan()["password"],
             ssl=True,
             ssl_ca_certs=str(self.checkout / "sentrio-deployment/ca.crt"),
             socket_timeout=scale_timeout(20.0),
@@ -121,6 +132,16 @@ class Site:
                 with closing(self.connect(machine.host.ip, port)) as client:
                     found.append(client.info(*sections))
         return found
+
+
+class PlannedPassword(redis.CredentialProvider):
+    """Stands for the operator, who gives each new password to the applications."""
+
+    def __init__(self, site: Site) -> None:
+        self._site = site
+
+    def get_credentials(self) -> tuple[str]:
+        return (self._site.read_plan()["password"],)
 
 
 @contextmanager
@@ -153,7 +174,7 @@ class Writer(Background):
         self._retries = retries
 
     def run(self) -> None:
-        client = self._site.connect(retries=self._retries)
+        client = self._site.connect(retries=self._retries, follows=True)
         with self._site.laptop.inside(), closing(client):
             for number in count():
                 if self.stopping.wait(WRITE_INTERVAL_SECONDS):

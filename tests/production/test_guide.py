@@ -7,19 +7,32 @@ from __future__ import annotations
 
 import json
 import shutil
+import subprocess
+import time
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, Final
 
 import pytest
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
 
 from sentrio.testing import wait_until
 from tests.conftest import require_program
 from tests.modules import EXAMPLES
-from tests.production.machines import find_obstacle
-from tests.production.site import LIMIT_SECONDS, Site, Writer, open_site, read_writes
+from tests.production.machines import find_obstacle, write_script
+from tests.production.site import (
+    LIMIT_SECONDS,
+    WRITE_INTERVAL_SECONDS,
+    Site,
+    Writer,
+    open_site,
+    read_writes,
+)
 from tests.production.wheels import write_wheels
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
@@ -43,7 +56,10 @@ def test_the_production_guide(site: Site) -> None:
     site.follow("Connect your applications")
     with Writer(site, "old") as writer:
         load_bulk(site, writer)
-        for step in (replace_a_lost_host, fail_to_upgrade, upgrade, load_a_module, roll_back):
+        for step in (
+            *(move_in, add_a_password, retire_the_password, replace_a_lost_host),
+            *(fail_to_upgrade, upgrade, load_a_module, roll_back),
+        ):
             step(site, writer)
             kill_a_master(site, writer)
         site.follow("Spread the masters")
@@ -130,6 +146,62 @@ def assert_forgotten(site: Site, ip: str) -> None:
         assert [
             line for line in sentinel.splitlines() if "known-" in line and f" {ip} " in line
         ] == []
+
+
+def move_in(site: Site, writer: Writer) -> None:
+    """Migrate from a Redis on the operator's machine, whose client writes until it is paused."""
+    password = "the-password-of-redis"
+    command = ["redis-server", "--save", "", "--bind", site.laptop.ip, "--requirepass", password]
+    source = redis.Redis(site.laptop.ip, password=password, retry=Retry(NoBackoff(), 0))
+    moved: list[str] = []
+
+    def is_up() -> bool:
+        with suppress(redis.ConnectionError):
+            return bool(source.ping())
+        return False
+
+    def write() -> None:
+        with site.laptop.inside(), suppress(redis.ConnectionError):
+            # The script's effect on real clients: they never return to the source.
+            while not has_switched.exists():
+                key = f"moved:{len(moved)}"
+                source.mset({f"{key}:a": 1, f"{key}:b": 1})
+                if not has_switched.exists():
+                    moved.append(key)
+                time.sleep(WRITE_INTERVAL_SECONDS)
+
+    has_switched = site.checkout / "switched"
+    write_script(site.checkout / "move-clients.sh", f"touch {has_switched}")
+    with (
+        ThreadPoolExecutor() as pool,
+        subprocess.Popen(site.laptop.wrap(command), cwd=site.checkout) as server,
+    ):
+        try:
+            wait_until(is_up, "Redis to start")
+            pool.submit(write)
+            wait_until(lambda: moved, "a write to Redis")
+            site.follow("Move in from Redis")
+        finally:
+            server.kill()
+    writer.acknowledged += moved
+
+
+def add_a_password(site: Site, _: Writer) -> None:
+    site.first_password = site.read_plan()["password"]
+    with closing(site.connect()) as old:
+        site.follow("Change the password")
+        assert old.ping()  # its first connection
+    with closing(site.connect()) as new:
+        assert new.ping()
+
+
+def retire_the_password(site: Site, writer: Writer) -> None:
+    site.follow("Retire the old password")
+    for port in (6379, 7000, 26379):
+        with closing(site.connect("10.0.0.2", port)) as client:
+            with pytest.raises(redis.AuthenticationError):
+                client.auth(site.first_password)
+    assert writer.errors == []
 
 
 def replace_a_lost_host(site: Site, writer: Writer) -> None:

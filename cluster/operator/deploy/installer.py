@@ -18,6 +18,7 @@ from sentrio.cluster.operator.deploy.services import (
     ARCHIVER_ENVIRONMENT,
     CONFIG_FOLDER,
     DATA_FOLDER,
+    FOLLOW_LINE,
     FORM_ENVIRONMENT,
     TLS_FOLDER,
     Service,
@@ -153,6 +154,12 @@ start() {
     fi
 }
 
+is_running() {
+    for unit in @server_units; do
+        systemctl is-active --quiet "$unit" || return
+    done
+}
+
 restart() {
     timeout "$wait" systemctl restart @restarted_units && restart_router
 }
@@ -193,7 +200,8 @@ build() {
 operate() {
     image=sentrio-release:${1##*/} && shift
     docker run --rm --network host --env-file @form_environment --env SENTRIO_URL="@nodes" \
-        --volume @config:@config:ro "$image" sentrio "$@@" @tls_options
+        --volume @config:@config:ro --volume @data/router:@data/router:ro \
+        "$image" sentrio "$@@" @tls_options
 }
 
 choose() {
@@ -208,6 +216,12 @@ start() {
     else
         compose up --detach
     fi
+}
+
+is_running() {
+    for name in @server_names; do
+        [ -n "$(compose ps --quiet --status running "$name")" ] || return
+    done
 }
 
 # A container cannot hand over its sockets, so the address moves to another host first.
@@ -254,9 +268,11 @@ for path in @configs; do
     [ -e "$path" ] || put "$owner" 600 "$(basename "$path")" "$path"
 done
 [ -e @form_environment ] || put root 600 form.env @form_environment
+grep -qxF @follow_line @form_environment || echo @follow_line >>@form_environment
 adopt 'cluster ' router.conf @config/router.conf || true
-has_new_address=
-! adopt 'bind ' router.conf @config/router.conf || has_new_address=yes
+# The file `rebind` makes the next run restart the router if this one is interrupted.
+grep -qxF "$(grep '^bind ' router.conf)" @config/router.conf || touch @config/rebind
+adopt 'bind ' router.conf @config/router.conf || true
 
 # Without this, the kernel may refuse the fork for a snapshot.
 install -d /etc/sysctl.d
@@ -265,6 +281,7 @@ sysctl -q -p /etc/sysctl.d/60-sentrio.conf || echo "install: Set vm.overcommit_m
 """
 ARCHIVER: Final = r"""
 [ -e @archiver_environment ] || put root 600 archiver.env @archiver_environment
+grep -qxF @follow_line @archiver_environment || echo @follow_line >>@archiver_environment
 adopt SENTRIO_URL= archiver.env @archiver_environment || true
 """
 ARCHIVE_FOLDER: Final = r"""[ -d @archive ] || install -d -o "$owner" -g "$owner" -m 700 @archive
@@ -289,7 +306,10 @@ if ! cmp -s keepalived.conf.local @config/keepalived.conf; then
 fi
 """
 START: Final = r"""
-[ -z "$has_new_address" ] || restart_router
+if [ -e @config/rebind ]; then
+    restart_router || fail "The router cannot listen at its new address. See: $logs"
+    rm @config/rebind
+fi
 if [ "$mode" = prepare ]; then
     start
     exit
@@ -298,6 +318,13 @@ fi
 # The file `unfinished` makes the next run continue one that was interrupted. A rollback must not
 # depend on the release that it leaves, which may not even start.
 unfinished=@releases/unfinished
+
+# Fail if the cluster needs this host. A host whose servers are down has to restart in any case.
+hand_over() {
+    operate "$1" cluster failover --evacuate @ip --yes || ! is_running ||
+        fail "The cluster cannot do without this host now. Once it can, install again."
+}
+
 if [ "$release" != "$current" ]; then
     if [ "$mode" != rollback ] && [ ! -e $unfinished ]; then
         start
@@ -309,6 +336,8 @@ if [ "$release" != "$current" ]; then
         fail "The cluster cannot do without this host now. Its version has not changed."
     touch $unfinished
     choose "$release"
+elif [ -e $unfinished ]; then
+    hand_over "$release"
 fi
 if [ -e $unfinished ]; then
     echo "Restarting the servers with $release"
@@ -316,7 +345,7 @@ if [ -e $unfinished ]; then
     if ! { restart && operate "$release" status --wait "$wait"; }; then
         [ "$release" != "$previous" ] || fail "The cluster is not healthy yet. See: $logs"
         echo "install: The cluster did not become healthy. Going back to $previous" >&2
-        operate "$previous" cluster failover --evacuate @ip --yes || true
+        hand_over "$previous"
         choose "$previous"
         restart && operate "$previous" status --wait "$wait" ||
             fail "The cluster is not healthy with the previous version either. See: $logs"
@@ -370,6 +399,7 @@ def format_installer(plan: DeploymentPlan, host: Host, services: Sequence[Servic
         tls=TLS_FOLDER,
         form_environment=FORM_ENVIRONMENT,
         archiver_environment=ARCHIVER_ENVIRONMENT,
+        follow_line=FOLLOW_LINE,
         archive=plan.archive,
         names=" ".join(service.name for service in services),
         configs=" ".join(service.config_path for service in services if service.config),

@@ -196,7 +196,8 @@ class _Sentinels:
         if "sentinel_masters" not in parse_info(reply):
             return None
         (rows,) = await sentinels._send(pool.entry, [["SENTINEL", "MASTERS"]])
-        names = [_pair(row)[b"name"].decode() for row in raise_if_error(rows)]
+        masters = map(_pair, raise_if_error(rows))
+        names = [each[b"name"].decode() for each in masters if b"router" not in each[b"flags"]]
         sentinels._name = name or (names[0] if len(names) == 1 else "")
         if sentinels._name not in names:
             raise Refused(
