@@ -99,7 +99,8 @@ class Site:
     ) -> redis.Redis:
         """Return a client that verifies the certificate.
 
-        ``retries`` are redis-py's defaults. With ``follows``, each connection has the newest password.
+        ``retries`` are redis-py's defaults. With ``follows``, new connections have the newest
+        password.
         """
         return redis.Redis(
             ip,

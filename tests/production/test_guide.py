@@ -198,9 +198,9 @@ def add_a_password(site: Site, _: Writer) -> None:
 def retire_the_password(site: Site, writer: Writer) -> None:
     site.follow("Retire the old password")
     for port in (6379, 7000, 26379):
-        with closing(site.connect("10.0.0.2", port)) as client:
-            with pytest.raises(redis.AuthenticationError):
-                client.auth(site.first_password)
+        client = site.connect("10.0.0.2", port)
+        with closing(client), pytest.raises(redis.AuthenticationError):
+            client.auth(site.first_password)
     assert writer.errors == []
 
 

@@ -92,6 +92,7 @@ class Node(Machine):
     async def read_contents(self) -> Contents:
         if not self.ready or self.engine.suspension.is_active:
             return Contents(self.name, -1, {})
+        self.keyspace.hide_uncommitted()  # a router may still be repeating a transaction
         return Contents(self.history.id.decode(), self.history.offset, describe_data(self.keyspace))
 
 
