@@ -9,6 +9,7 @@ import trio
 
 from tests.simulation.everything import Helper, Simulation, simulate
 from tests.simulation.trace import Trace
+from tests.simulation.two_shards import get_record, is_recorded
 from tests.workload.damage import DamageWorkload, OneShard
 
 SYNC_FAULT_SEED: Final = 6
@@ -19,6 +20,7 @@ async def _disturb_syncs(simulation: Simulation, workload: DamageWorkload) -> No
     shard, draw = workload.shard, workload.shard.draw
     victim = draw.choice(simulation.processes)
     seconds = draw.uniform(0.5, 6)
+    has_good_copy = True
     async with trio.open_nursery() as nursery:
         nursery.start_soon(workload.use_shard)
         if draw.random() < 0.5:
@@ -29,13 +31,17 @@ async def _disturb_syncs(simulation: Simulation, workload: DamageWorkload) -> No
             victim.stall_disk(seconds, blocks_writes=draw.random() < 0.5)
         await trio.sleep(seconds)
         if draw.random() < 0.5:
+            # Right after a handover, the new master is the only member. Without a log, no copy is
+            # then provably complete, and the shard reports that it may have lost writes.
+            is_alone = is_recorded(victim) and len(get_record(victim).members) == 1
+            has_good_copy = not is_alone or shard.persistence != "snapshots"
             victim.crash(power=True)
         await trio.sleep(draw.random())
         if not victim.up:  # with `appendfsync always`, it has also exited by itself
             victim.start()
         await shard.insist(shard.find_whole_master)
         nursery.cancel_scope.cancel()
-    await workload.verify(has_good_copy=True)
+    await workload.verify(has_good_copy)
 
 
 def run_disks(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
