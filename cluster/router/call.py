@@ -28,7 +28,6 @@ class Call:
     - ``has_current_rules``: its user's rules have just been read for it.
     - ``rules_error``: its reply if those rules could not be read, or empty.
     - ``has_fresh_slots``: the slot map has been refreshed for it.
-    - ``is_pipelined``: it has waited for the replies to earlier requests.
     """
 
     __slots__ = (
@@ -38,7 +37,6 @@ class Call:
         "has_current_rules",
         "rules_error",
         "has_fresh_slots",
-        "is_pipelined",
     )
 
     def __init__(self, command: Command, argv: list[bytes]) -> None:
@@ -48,7 +46,6 @@ class Call:
         self.has_current_rules = False
         self.rules_error = b""
         self.has_fresh_slots = False
-        self.is_pipelined = False
 
 
 def find_slot(command: Command, argv: list[bytes]) -> int:

@@ -281,13 +281,11 @@ class Client(Sender):
 
     def wait_for_replies(self, call: Call) -> Reply:
         """Route a request again once all earlier ones are answered. Return NO_REPLY."""
-        call.is_pipelined = True
         self.on_all_fulfilled = self.postpone(call).resume
         return NO_REPLY
 
     def wait_for_window(self, call: Call) -> Reply:
         """Like :meth:`wait_for_replies`, and resize the window to those replies."""
-        call.is_pipelined = True
         count, received = self.count, self.received
         postponed = self.postpone(call)
 

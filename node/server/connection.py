@@ -32,6 +32,7 @@ class Connection:
         "parser",
         "backlog",
         "backlog_size",
+        "pipeline_length",
         "unsent",
         "is_pending",
         "is_runnable",
@@ -61,6 +62,8 @@ class Connection:
         # Unless the client is blocked, nothing more is read until they have been executed.
         self.backlog: deque[list[bytes]] = deque()
         self.backlog_size = 0  # bytes
+        # The requests received since input last found the connection at rest. Only routers use it.
+        self.pipeline_length = 0
         # Replies that the socket has not accepted yet. While there are any, `watched` includes
         # WRITABLE, unless the first is the empty one of `Hub.hold_output`.
         self.unsent: deque[bytes | memoryview] = deque()
@@ -94,6 +97,21 @@ class Connection:
     def has_held_output(self) -> bool:
         """True if replies wait for `Hub.release_output`."""
         return len(self.unsent) > 1 and len(self.unsent[0]) == 0
+
+    @property
+    def is_at_rest(self) -> bool:
+        """True if every request that has begun to arrive is answered, and the replies are sent."""
+        session, parser = self.session, self.parser
+        if not session.no_pending_replies or session.out or session.out_size:
+            return False
+        if self.backlog or session.blocked is not None:
+            return False
+        return not parser.size and parser.argument is None
+
+    @property
+    def is_blocked_mid_pipeline(self) -> bool:
+        """For a blocked client of a router: True if its pipeline began with another request."""
+        return self.pipeline_length - len(self.backlog) > 1
 
     def cork(self) -> None:
         """Make the last replies share a packet with the end of the stream, if possible."""

@@ -527,6 +527,8 @@ class Hub:
         session.active = session.last_read_ms = self.engine.keyspace.now
         promises = session.promises
         if promises is not None:
+            if promises.is_routed and connection.is_at_rest:
+                connection.pipeline_length = 0
             # Checked after the read, so that an EOF right after a request is still detected.
             if self._is_saturated(connection):
                 self._throttle(connection)
@@ -540,6 +542,7 @@ class Hub:
             requests = self._serve_unauthenticated(connection, data)
         else:
             requests = parser.feed(data)
+        connection.pipeline_length += len(requests)
         if connection.backlog or session.blocked is not None:
             connection.add_to_backlog(requests)
             self._check_query_limit(connection)
@@ -594,7 +597,9 @@ class Hub:
         data = connection.unparsed
         if data:
             connection.unparsed = b""
-            connection.add_to_backlog(self._serve_unauthenticated(connection, data))
+            requests = self._serve_unauthenticated(connection, data)
+            connection.pipeline_length += len(requests)
+            connection.add_to_backlog(requests)
             self._add_pending(connection)
 
     def _add_pending(self, connection: Connection) -> None:
@@ -697,6 +702,7 @@ class Hub:
         requests = parser.feed(data)
         rest = parser.take_rest()
         while rest:
+            connection.pipeline_length += len(requests)
             if connection.backlog or session.blocked is not None:
                 connection.add_to_backlog(requests)
             else:

@@ -9,7 +9,7 @@ from typing import Final
 import pytest
 import trio
 
-from sentrio.node.client.codec import Reply
+from sentrio.node.client.codec import Reply, encode_requests
 from sentrio.node.client.errors import ErrorReply
 from tests.simulation.everything import Helper
 from tests.simulation.two_shards import TwoShards, run_scenario
@@ -17,6 +17,7 @@ from tests.workload.clients import Disconnected, Link
 
 COUNTER: Final = "{b}counter"
 INCREMENT: Final = ("INCR", COUNTER)
+POP: Final = ("BLPOP", "{b}empty", "0")
 TIMEOUT_SECONDS: Final = 8
 
 
@@ -173,6 +174,88 @@ def test_an_element_that_a_node_has_just_popped_is_delivered() -> None:
             await trio.sleep(0.1)
             replica.freeze(False)
         assert await read_rest(link) == [[b"{b}jobs", b"job"]]
+
+    run_scenario(scenario)
+
+
+@pytest.mark.parametrize(
+    "last",
+    [
+        POP,
+        ("BLPOP", "{a}empty", "{b}empty", "0"),
+        ("XREAD", "BLOCK", "0", "STREAMS", "{b}empty", "$"),
+    ],
+    ids=["at a node", "in the router", "XREAD"],
+)
+def test_a_command_that_blocks_behind_a_served_one_times_out(last: Sequence[str]) -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        router, link = await start_router(cluster)
+        assert await call(link, "RPUSH", "{b}jobs", "job") == 1
+        await link.send([INCREMENT, ["BLPOP", "{b}jobs", "0"], last, last])
+        await trio.sleep(0.2)
+        router.terminate()
+        assert await read_rest(link) == [1, [b"{b}jobs", b"job"], None, None]
+
+    run_scenario(scenario)
+
+
+@pytest.mark.parametrize("first", [("GET", COUNTER), ("ECHO", "0")], ids=["forwarded", "local"])
+@pytest.mark.parametrize("late_bytes", [0, 5])
+def test_a_command_that_blocks_behind_a_sent_reply_times_out(
+    first: Sequence[str], late_bytes: int
+) -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        router, link = await start_router(cluster)
+        data = encode_requests([first, POP])
+        await link.stream.send_all(data[: len(data) - late_bytes])
+        assert await link.read() == b"0"
+        if late_bytes:
+            await link.stream.send_all(data[-late_bytes:])
+        await trio.sleep(0.2)
+        router.terminate()
+        assert await read_rest(link) == [None]
+
+    run_scenario(scenario)
+
+
+def test_a_command_that_blocks_behind_a_held_reply_times_out() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        router, link = await start_router(cluster)
+        router.terminate()
+        for request in (INCREMENT, INCREMENT, POP):
+            await trio.sleep(0.05)
+            await link.send([request])
+        assert await read_rest(link) == [1, 2, None]
+
+    run_scenario(scenario)
+
+
+def test_a_command_that_blocks_after_a_finished_pipeline_is_left_unanswered() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        router, link = await start_router(cluster)
+        await link.send([INCREMENT, INCREMENT])
+        assert [await link.read(), await link.read()] == [1, 2]
+        await trio.sleep(0.2)
+        await link.send([POP, INCREMENT])
+        await trio.sleep(0.2)
+        router.terminate()
+        assert await read_rest(link) == []
+        assert await read_counter(cluster, router) == 2
+
+    run_scenario(scenario)
+
+
+def test_a_wait_for_replicas_in_a_pipeline_is_answered() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        router, link = await start_router(cluster)
+        assert await call(link, "RPUSH", "{b}jobs", "job") == 1
+        await link.send([["BLPOP", "{b}jobs", "0"], ["WAIT", "9", "0"]])
+        await trio.sleep(0.2)
+        router.terminate()
+        popped, error = await read_rest(link)
+        assert popped == [b"{b}jobs", b"job"]
+        assert isinstance(error, ErrorReply)
+        assert error.code == "UNCONFIRMED"
 
     run_scenario(scenario)
 

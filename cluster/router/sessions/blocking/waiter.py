@@ -79,7 +79,6 @@ class Waiter(QueueMember):
         self._client = client
         self._command = call.command
         self._arguments = arguments
-        self._is_pipelined = call.is_pipelined
         self._wait = client.block(call, 0, NULL_ARRAY)
         self._state = STARTING
         self._is_distributed = False  # it waits in the router, and never again at a node
@@ -420,7 +419,7 @@ class Waiter(QueueMember):
 
         The client would also resend the executed part of a pipeline, so there it times out.
         """
-        if self._is_pipelined:
+        if self._client.connection.is_blocked_mid_pipeline:
             self._time_out()
         elif self._state != ENDED:
             self._client.connection.ignores_input = True
