@@ -464,6 +464,101 @@ def test_without_psync_changes_are_followed_by_notifications(
     assert read_data(target.nodes) == read_data([source])
 
 
+@pytest.mark.parametrize("last_line", ["cutover\ndone", ""], ids=["cutover", "new copy"])
+def test_a_source_that_stops_its_notifications_fails_the_migration(
+    last_line: str, source: ServerProcess, target: Cluster, tmp_path: Path
+) -> None:
+    source.call("CONFIG", "SET", "notify-keyspace-events", "EA")
+    with Migration(tmp_path, source.endpoint, target[0].endpoint, "--scan") as migration:
+        migration.expect(IN_SYNC)
+        send(source, ("CONFIG", "SET", "notify-keyspace-events", ""), ("INCR", "key:1"))
+        if not last_line:
+            source.call("CLIENT", "KILL", "TYPE", "pubsub")
+        assert "does not publish all changes" in migration.finish(last_line, code=1)["error"]
+    assert source.call("SET", "free", "again") == "OK"
+
+
+def test_a_source_with_modules_must_publish_their_events(target: Cluster, tmp_path: Path) -> None:
+    with ServerProcess(require_newest(), "--notify-keyspace-events", "Eg$lshzxet") as source:
+        assert source.call("MODULE", "LIST")
+        sides = tmp_path, source.endpoint, target[0].endpoint
+        with Migration(*sides, "--scan", "--dry-run") as migration:
+            assert "does not publish all changes" in migration.finish(code=4)["error"]
+
+
+def test_what_clients_wrote_before_an_abort_is_overwritten_only_with_consent(
+    source: ServerProcess, target: Cluster, tmp_path: Path
+) -> None:
+    sides = tmp_path, source.endpoint, target[0].endpoint
+    with Migration(*sides) as migration:
+        migration.expect(IN_SYNC)
+        migration.cut_over()
+        target.master_of("order").call("SET", "order", "theirs")
+        migration.finish("abort", code=5)
+    source.call("SET", "order", "ours")
+    with Migration(*sides) as migration:
+        assert "--replace" in migration.finish("finish", code=4)["error"]
+    assert target.master_of("order").call("GET", "order") == "theirs"
+    # As if a failover had undone the removal, which the refused run has not forgotten.
+    target.master_of("key:1").call("SET", "key:1", 1)
+    source.call("DEL", "key:1")
+    with Migration(*sides, "--replace") as migration:
+        migration.finish("finish")
+    assert read_data(target.nodes) == read_data([source])
+
+
+def test_evictions_on_the_target_fail_the_cutover(
+    source: ServerProcess, start_node: StartServer, tmp_path: Path
+) -> None:
+    target = start_node("--maxmemory-policy", "volatile-random")
+    source.call("SET", "session", "value", "EX", 100_000)  # The count of keys leaves it out.
+    sides = tmp_path, source.endpoint, target.endpoint
+    with Migration(*sides) as migration:
+        migration.expect(IN_SYNC)
+        target.call("CONFIG", "SET", "maxmemory", 1)
+        wait_until(lambda: not target.call("EXISTS", "session"), "the eviction", LIMIT)
+        target.call("CONFIG", "SET", "maxmemory", 0)
+        assert "has evicted 1 keys" in migration.finish("cutover\ndone", code=1)["error"]
+    assert source.call("SET", "free", "again") == "OK"
+    with Migration(*sides) as migration:
+        migration.finish("finish")
+    assert read_data([target]) == read_data([source])
+
+
+def test_a_restart_of_the_target_leaves_no_stale_key_and_fails_a_cutover(
+    source: ServerProcess, start_oracle: StartServer, tmp_path: Path
+) -> None:
+    """The target is Redis, which keeps no replication ID in its append-only file."""
+    target = start_oracle("--appendonly", "yes", "--appendfsync", "always")
+    sides = tmp_path, source.endpoint, target.endpoint
+    with Migration(*sides) as migration:
+        migration.expect(IN_SYNC)
+    target.kill()
+    target.start()
+    source.call("DEL", "key:1")
+    with Migration(*sides) as migration:
+        assert "--replace" in migration.finish(code=4)["error"]
+    with Migration(*sides, "--replace") as migration:
+        migration.expect(IN_SYNC)
+        migration.cut_over()
+        assert read_data([target]) == read_data([source])
+        target.kill()
+        target.start()
+        assert "the target may lack writes" in migration.finish("done", code=1)["error"]
+        assert "The source stays paused" in migration.output
+
+
+def test_the_source_is_released_if_the_cutover_cannot_be_recorded(
+    source: ServerProcess, target: Cluster, tmp_path: Path
+) -> None:
+    with Migration(tmp_path, source.endpoint, target[0].endpoint) as migration:
+        migration.expect(IN_SYNC)
+        (folder,) = tmp_path.glob("migrate-*")
+        (folder / "cutover").symlink_to(tmp_path / "missing" / "file")
+        assert "Cannot write to" in migration.finish("cutover", code=1)["error"]
+    assert source.call("SET", "free", "again") == "OK"
+
+
 def test_verification_repairs_a_key_that_differs(
     source: ServerProcess, target: Cluster, tmp_path: Path
 ) -> None:

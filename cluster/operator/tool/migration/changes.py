@@ -44,6 +44,8 @@ def split_command(
 
     >>> [change.command for change in split_command(0, [b"DEL", b"a", b"b"], frozenset())]
     [[b'UNLINK', b'a'], [b'UNLINK', b'b']]
+    >>> split_command(0, b"XTRIM s MINID = 5-0 acked".split(), frozenset([b"XTRIM"]))
+    [Change(database=0, key=b's', command=None)]
     """
     name = argv[0]
     if name in IGNORED or name.startswith((b"FT.", b"_FT.")):
@@ -62,9 +64,16 @@ def split_command(
         return _split_move(database, argv)
     if name == b"XGROUP":
         return [Change(database, argv[2], argv)]
+    if name in (b"XADD", b"XTRIM") and _trims_by_references(argv[2:]):
+        return [Change(database, argv[1])]
     if name in single_key:
         return [Change(database, argv[1], None if name.startswith(b"RESTORE") else argv)]
     return None
+
+
+def _trims_by_references(words: list[bytes]) -> bool:
+    """Return whether a stream may be trimmed with an option that Redis 8.8.0 replicates wrongly."""
+    return _has_any(words, (b"MINID", b"MAXLEN")) and _has_any(words, (b"DELREF", b"ACKED"))
 
 
 def _split_move(database: int, argv: list[bytes]) -> list[Change]:

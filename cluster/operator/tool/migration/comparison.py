@@ -63,9 +63,8 @@ def check_counts(sources: Sequence[Master], targets: Sequence[Master], display: 
     expiring = sum(int(line.get(field, 0)) for line in lines for field in EXPIRING_HASHES)
     if present < wanted - expiring:
         raise Failed(
-            f"The source has {wanted} keys without a TTL, and the target only {present}. They were "
-            "evicted, or clients have deleted them. Check the target's `maxmemory`, and run the "
-            "command again."
+            f"The source has {wanted} keys without a TTL, and the target only {present}. Check "
+            "that no client deletes keys on the target, and run the command again."
         )
     if present > wanted:
         display.say(f"The target has {present - wanted} more keys without a TTL than the source.")

@@ -177,10 +177,6 @@ class ReplicationFeed(Feed):
             info = parse_info(await link.connection.call("INFO", "replication"))
             if info["role"] != "master" or info["master_replid"] != link.master.history:
                 return False
-            # The target must have nothing that a new master lacks, not even from a fetch.
-            if info["master_replid"] != self._history:
-                if self.horizon >= int(info["second_repl_offset"]):
-                    raise CopyAgain(f"{name} has become a master, and lacks the last writes")
             if find_resumption(self._history, self._received, self._received, info) is None:
                 raise CopyAgain(f"{name} cannot continue its replication stream")
             await self._greet(link)
@@ -191,6 +187,10 @@ class ReplicationFeed(Feed):
             return False
         if reply[0] != "+CONTINUE":
             raise CopyAgain(f"{name} cannot continue its replication stream")
+        # The target must have nothing that a new master lacks, not even from a fetch. Fetches from
+        # the former master count until `master` changes, so nothing may be awaited from here on.
+        if reply[1] != self._history and self.horizon >= int(info["second_repl_offset"]):
+            raise CopyAgain(f"{name} has become a master, and lacks the last writes")
         self.master, self._history = link.master, reply[1]
         return True
 

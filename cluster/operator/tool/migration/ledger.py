@@ -1,7 +1,7 @@
 """Records on disk which keys a migration has written, so that it never removes another one.
 
-A key enters the ledger before it is written. It stays there when the source deletes it, because a
-failover of the target may undo the deletion.
+A key enters the ledger before it is written. It stays there until the migration ends, even if it
+is deleted, because a failover or a restart of the target may undo the deletion.
 """
 
 from __future__ import annotations
@@ -46,14 +46,12 @@ class Ledger:
                 raise
             raise Refused(f"This migration is already running, and uses {path}.") from None
 
-    def bind(self, ids: set[str]) -> None:
-        """Record the IDs of the target. If it is another one than before, forget all keys."""
-        if ids.isdisjoint(row[0] for row in self._file.execute("SELECT id FROM targets")):
-            self.clear()
-        self.add_ids(ids)
+    def knows(self, ids: set[str]) -> bool:
+        """Return whether one of these IDs was recorded for the target."""
+        return not ids.isdisjoint(row[0] for row in self._file.execute("SELECT id FROM targets"))
 
     def add_ids(self, ids: set[str]) -> None:
-        """Record further IDs of the same target, as after its failover."""
+        """Record IDs of the target. A failover gives it further ones."""
         with self._file:
             self._file.executemany("INSERT OR IGNORE INTO targets VALUES (?)", zip(ids))
 
@@ -108,13 +106,11 @@ class Ledger:
         while chunk := rows.fetchmany(CHUNK_KEYS):
             yield chunk
 
-    def clear(self, *, keep_libraries: bool = False) -> None:
+    def clear(self) -> None:
         """Forget all keys."""
         with self._file:
             self._file.execute("DELETE FROM batches")
-            self._file.execute(
-                "DELETE FROM names WHERE db != ? OR NOT ?", [LIBRARIES, keep_libraries]
-            )
+            self._file.execute("DELETE FROM names")
 
     def close(self) -> None:
         """Close the file."""

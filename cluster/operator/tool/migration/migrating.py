@@ -10,6 +10,7 @@ import sys
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -76,7 +77,7 @@ async def migrate(
     try:
         folder.mkdir(0o700, parents=True, exist_ok=True)
         with closing(Ledger(folder / "ledger.sqlite")) as ledger:
-            target = Target(servers, ledger, request.stall_timeout, display)
+            target = Target(servers, ledger, request.replace, request.stall_timeout, display)
             migration = _Migration(source, target, folder, request, display)
             try:
                 await migration.plan()
@@ -127,7 +128,6 @@ class _Migration:
         sources = await retry(source.find_masters, request.stall_timeout, display)
         targets = await retry(self._target.servers.find_masters, request.stall_timeout, display)
         report.check_pair(sources, targets)
-        self._target.ledger.bind(self._target.servers.ids)
         libraries = await source.read_libraries(sources)
         display.say(f"From {_describe(sources)} and {len(libraries)} function libraries.")
         display.say(f"To {_describe(targets)}.")
@@ -137,7 +137,12 @@ class _Migration:
                 display.say(f"{master.name} does not allow PSYNC.")
                 self._uses_psync = False
         if not self._uses_psync and request.follow:
-            await report.check_notifications(source, sources, display)
+            check = partial(report.check_notifications, source, sources, Refused)
+            for master in await retry(check, request.stall_timeout, display):
+                display.warn(
+                    f"{master.name} does not show `notify-keyspace-events`. Make sure that it has "
+                    "the letters E and A, and keeps them. Otherwise changes are missed."
+                )
             display.warn(report.WEAKER_GUARANTEE)
         if display.dry_run or not self._uses_psync:  # Otherwise the snapshots show it sooner.
             await report.check_types(source, sources, pool, targets)
@@ -153,15 +158,22 @@ class _Migration:
 
     def _plan_overwriting(self, targets: Sequence[Master], conflicts: Sequence[str]) -> None:
         keys = sum(master.keys for master in targets)
-        if not self._target.ledger.is_empty:
+        ledger, servers = self._target.ledger, self._target.servers
+        is_known = ledger.knows(servers.ids)
+        if not is_known and servers.is_cluster:  # Node IDs outlast a restart, so it is another one.
+            ledger.clear()
+        if is_known and not ledger.is_empty:
             self._display.say("The keys that an interrupted run has written will be copied again.")
-        elif keys or conflicts:
+            keys = 0  # Only their removal shows whether the target has others.
+            conflicts = [name for name in conflicts if name.encode() not in ledger.list_libraries()]
+        elif keys and not ledger.is_empty:
+            self._display.warn(
+                "The target has restarted or was replaced since an interrupted run. With "
+                "--replace, its keys with the names that the run wrote are removed first."
+            )
+        if keys or conflicts:
             has = f"{keys} keys" if keys else f"other code in the libraries {', '.join(conflicts)}"
-            if not self._request.replace:
-                raise Refused(
-                    f"The target already has {has}. Use --replace to overwrite what the source "
-                    "has under the same name, and keep the rest."
-                )
+            self._target.check_consent(has)
             self._display.say(f"The target has {has}. The source's will overwrite their namesakes.")
 
     async def run(self) -> None:
@@ -194,11 +206,13 @@ class _Migration:
         self.document["copies"] += 1
         began = trio.current_time()
         async with mirror.receive(self._folder, self._uses_psync) as nursery:
+            await self._check_notifications(mirror)
             await mirror.copy()
             seconds = round(trio.current_time() - began, 3)
             self.document |= {"keys": mirror.copied, "copy_seconds": seconds}
             if not request.follow:
                 await self._target.survey()
+                self._target.check_evictions()
                 return
             nursery.start_soon(mirror.follow)
             nursery.start_soon(self._show_lag, mirror)
@@ -207,6 +221,12 @@ class _Migration:
             self.document |= (await compare(mirror, request.verify_all, display))._asdict()
             display.good("The target is in sync, and follows the source.")
             await self._finish_on_request(mirror)
+
+    async def _check_notifications(self, mirror: Mirror) -> None:
+        """Raise Failed if the setting was lost, as by a failover or a restart of the source."""
+        if self._request.follow and not self._uses_psync:
+            masters = [feed.master for feed in mirror.feeds]
+            await mirror.retry(partial(report.check_notifications, self._source, masters, Failed))
 
     async def _show_lag(self, mirror: Mirror) -> None:
         while True:
@@ -274,17 +294,26 @@ class _Migration:
         await mirror.catch_up()
         if [feed.master.history for feed in mirror.feeds] != [each.history for each in sources]:
             raise CopyAgain("The source has failed over")
+        await self._check_notifications(mirror)
         await mirror.copy_libraries()
-        check_counts(sources, await self._target.survey(), self._display)
+        targets = await self._target.survey()
+        self._target.check_evictions()
+        check_counts(sources, targets, self._display)
 
     async def _await_clients(self, pause: SourcePause) -> None:
         """Keep the source paused until the operator has moved the clients."""
-        (self._folder / CUTOVER_MARKER).touch()
-        self._display.step("The source is paused, and the target has all its writes.")
         try:
+            (self._folder / CUTOVER_MARKER).touch()
+        except OSError:
+            await self._release()  # No client has been told to move yet.
+            raise
+        try:
+            self._display.step("The source is paused, and the target has all its writes.")
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._watch_pause, pause)
                 word = await self._ask_for_confirmation()
+                if word == "done":
+                    await self._target.survey()
                 nursery.cancel_scope.cancel()
             if not word:
                 raise Failed("Nobody has confirmed that the clients have moved.")
@@ -299,6 +328,11 @@ class _Migration:
                 raise Failed(
                     f"The cutover has failed. {error}, so the source may have writes that the "
                     "target lacks. Decide which side the clients keep."
+                ) from None
+            if isinstance(error, WritesLost):
+                raise Failed(
+                    f"The cutover has failed. {error}, so the target may lack writes that the "
+                    "source has. Decide which side the clients keep."
                 ) from None
             raise
         await self._release(disconnect=word == "done")
@@ -315,8 +349,8 @@ class _Migration:
                 return "done"
             self._display.warn(f"The command has failed with exit code {done.returncode}.")
         self._display.step(
-            "Move the clients to the target, and then type `done`. To stay with the source and "
-            "discard what clients have written to the target, type `abort`."
+            "Move the clients to the target, and then type `done`. To stay with the source, type "
+            "`abort`. What clients have written to the target is then not copied back."
         )
         return await self._input.read("done", "abort")
 

@@ -93,7 +93,7 @@ class Mirror:
         await self.target.survey()
         if not self.target.ledger.is_empty:
             self._display.say("Removing the keys that this migration has written so far.")
-            await self.target.clear()
+        await self.target.clear()
         await self.copy_libraries()
         keys = sum(feed.master.keys for feed in self.feeds)
         with self._display.progress("Copying", 0, keys) as meter:

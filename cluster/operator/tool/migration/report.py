@@ -6,18 +6,21 @@ from collections.abc import Sequence
 from typing import Final
 
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.tool.backup.attempts import is_transient
 from sentrio.cluster.operator.tool.backup.preflight import check_databases
 from sentrio.cluster.operator.tool.backup.servers import Master, format_slots
 from sentrio.cluster.operator.tool.data_types import choose_checks
 from sentrio.cluster.operator.tool.migration.source import Source
+from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import count_keys, parse_info, parse_subfields
 from sentrio.node.protocol.slots import ALL_SLOTS, SLOTS
 
 FIRST_VERSION: Final = 7
 MAX_CLOCK_DIFFERENCE_SECONDS: Final = 1.0
 EVENT_CLASSES: Final = frozenset(b"g$lshzxet")  # those of `A` that concern Sentrio's own types
+MODULE_EVENT_CLASS: Final = frozenset(b"d")  # such as the events of JSON.SET
 # Commands that only replicas and operators send.
 INTERNAL_COMMANDS: Final = frozenset(("psync", "sync", "replconf"))
 WEAKER_GUARANTEE: Final = (
@@ -61,21 +64,29 @@ async def check_types(
                     await check(connection, range(SLOTS))
 
 
-async def check_notifications(source: Source, sources: Sequence[Master], display: Display) -> None:
-    """Raise Refused if a master does not publish all events of keys."""
+async def check_notifications(
+    source: Source, sources: Sequence[Master], failure: type[Failed | Refused]
+) -> list[Master]:
+    """Raise ``failure`` if a master does not publish all events of keys.
+
+    Returns the masters that do not show their setting.
+    """
+    hidden = []
     for master in sources:
-        request = ["CONFIG", "GET", "notify-keyspace-events"]
-        (reply,) = await source.pool.pipeline(master.address, [request])
+        requests = [["CONFIG", "GET", "notify-keyspace-events"], ["MODULE", "LIST"]]
+        reply, modules = await source.pool.pipeline(master.address, requests)
+        if isinstance(reply, ErrorReply) and is_transient(reply):
+            raise reply
+        # A server that refuses to list its modules may have some.
+        needed = EVENT_CLASSES if modules == [] else EVENT_CLASSES | MODULE_EVENT_CLASS
         if not isinstance(reply, list) or not reply:
-            display.warn(
-                f"{master.name} does not show `notify-keyspace-events`. Make sure that it has the "
-                "letters E and A. Otherwise changes are missed."
-            )
-        elif b"E" not in reply[1] or not (b"A" in reply[1] or EVENT_CLASSES.issubset(reply[1])):
-            raise Refused(
+            hidden.append(master)
+        elif b"E" not in reply[1] or not (b"A" in reply[1] or needed.issubset(reply[1])):
+            raise failure(
                 f"{master.name} does not publish all changes. Set its `notify-keyspace-events` to "
-                "EA, or copy once with --no-follow."
+                "EA and run the command again, or copy once with --no-follow."
             )
+    return hidden
 
 
 async def report(

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 import trio
 
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
-from sentrio.cluster.operator.deployment.errors import Failed
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.tool.backup.attempts import gather, is_transient
 from sentrio.cluster.operator.tool.backup.batching import Batch, BatchBuilder, KeyFilter, Write
 from sentrio.cluster.operator.tool.backup.loader import Loader
@@ -28,19 +28,27 @@ from sentrio.node.rdb.reader import Record
 class Target:
     """Writes to the current masters. The methods raise what those of :class:`Loader` do.
 
-    ``fields_expire`` says whether any hash may have fields that expire.
+    ``may_replace`` says whether the operator accepts a target with data of its own, and
+    ``fields_expire`` whether any hash may have fields that expire.
     """
 
     def __init__(
-        self, servers: Servers, ledger: Ledger, stall_timeout: float, display: Display
+        self,
+        servers: Servers,
+        ledger: Ledger,
+        may_replace: bool,
+        stall_timeout: float,
+        display: Display,
     ) -> None:
         self.servers = servers
         self.ledger = ledger
+        self._may_replace = may_replace
         self.fields_expire = False
         self._loader = Loader(servers, (), stall_timeout, display)
         self._builder = BatchBuilder(TYPES, KeyFilter(ALL_SLOTS), 0)
         self._lock = trio.Lock()  # The loader and the ledger serve one task at a time.
-        self._evicted: dict[str, int] = {}  # the last count of each master, by replication ID
+        self._evicted: dict[str, int] = {}  # the last count of each master, by run ID
+        self._evictions: int | None = None  # since this copy has begun
         self._display = display
 
     async def survey(self) -> list[Master]:
@@ -49,11 +57,30 @@ class Target:
             await self._loader.run(self._loader.find_masters)
             self.ledger.add_ids(self.servers.ids)
         for master in self._loader.masters:
-            count = master.evicted_keys - self._evicted.get(master.history, master.evicted_keys)
-            self._evicted[master.history] = master.evicted_keys
-            if count > 0:
+            # A new master may have evicted keys before this first look at it, so all its own count.
+            run_id = master.info.get("run_id", master.name)
+            count = master.evicted_keys - self._evicted.get(run_id, 0)
+            self._evicted[run_id] = master.evicted_keys
+            if count > 0 and self._evictions is not None:
+                self._evictions += count
                 self._display.warn(f"{master.name} has evicted {count} keys. Check `maxmemory`.")
         return self._loader.masters
+
+    def check_evictions(self) -> None:
+        """Raise Failed if a survey has seen evictions since :meth:`clear`."""
+        if self._evictions:
+            raise Failed(
+                f"The target has evicted {self._evictions} keys, so it may lack some of the "
+                "source's. Raise its `maxmemory`, and run the command again."
+            )
+
+    def check_consent(self, has: str) -> None:
+        """Raise Refused unless data of the target, which ``has`` describes, may be overwritten."""
+        if not self._may_replace:
+            raise Refused(
+                f"The target already has {has}. Use --replace to overwrite what the source has "
+                "under the same name, and keep the rest."
+            )
 
     async def index_ledger(self) -> None:
         """Prepare the ledger for :meth:`replay` and :meth:`replace`, while the feeds go on."""
@@ -65,11 +92,15 @@ class Target:
         self._loader.histories.clear()
 
     async def clear(self) -> None:
-        """Remove all keys that the migration has written."""
+        """Begin a copy: remove all keys that the migration has written.
+
+        Raises Refused if others remain and must not be overwritten.
+        """
         for names in self.ledger.read():
             await self._unlink(names)
-        await self.survey()  # The deletions must have survived before they are forgotten.
-        self.ledger.clear(keep_libraries=True)
+        if keys := sum(master.keys for master in await self.survey()):
+            self.check_consent(f"{keys} keys that this migration has not written")
+        self._evictions = 0
 
     async def load(self, batch: Batch, meter: ProgressMeter) -> None:
         """Write a batch of the first copy."""
