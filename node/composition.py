@@ -32,6 +32,7 @@ from sentrio.node.scripting.functions import Functions
 from sentrio.node.scripting.scripts import Scripts
 from sentrio.node.scrub.component import Scrub
 from sentrio.node.scrub.composition import make_scrub
+from sentrio.node.scrub.small_files import add_sealed_file
 from sentrio.node.server.server import Server
 from sentrio.node.services.access.commands import AccessControl
 from sentrio.node.services.access.control import ControlProtection
@@ -62,6 +63,7 @@ from sentrio.node.services.slow_reads.child import ForkedReadChild
 from sentrio.node.services.slow_reads.component import SlowReads, StartChild
 from sentrio.node.services.tracking.commands import Tracking
 from sentrio.node.services.transactions import Transactions
+from sentrio.node.system.checksums import COMMENT_SEAL
 from sentrio.node.system.clock import Clock
 from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.system.log import Log
@@ -134,7 +136,9 @@ def compose(
         components, node = _make_components(server, make_child(server), exit_process)
         components.append(SlowReads(server, start_read_child))
         further = () if extend is None else extend(server, node)
-        return [*components, *further, CredentialRotation(server)]
+        rotation = CredentialRotation(server)
+        add_sealed_file(node.scrub, rotation.path, COMMENT_SEAL, rotation.save, rotation.has_record)
+        return [*components, *further, rotation]
 
     return Server(config, log, clock, network, build, files, seed, DATA_TYPES)
 

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.component import Component
 from sentrio.node.scrub.component import Scrub
+from sentrio.node.scrub.small_files import add_sealed_file
 from sentrio.node.server.server import Server
 from sentrio.node.services.access.commands import AccessControl
 from sentrio.node.services.access.control import ControlProtection
@@ -19,6 +20,7 @@ from sentrio.node.services.clients.pause import Pause
 from sentrio.node.services.diagnostics.info import Information
 from sentrio.node.services.pubsub import PubSub
 from sentrio.node.services.tracking.commands import Tracking
+from sentrio.node.system.checksums import COMMENT_SEAL
 from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.telemetry.telemetry import Telemetry
 from sentrio.sentinel.cluster_commands import MonitoredClusterCommands
@@ -94,6 +96,8 @@ def compose(
         driver = SentinelDriver(server, pubsub, scrub)
         telemetry.sources.append(lambda: collect_master_samples(driver.machine))
         commands = SentinelCommands(driver)
+        rotation = SentinelRotation(server, driver)
+        add_sealed_file(scrub, rotation.path, COMMENT_SEAL, rotation.save, rotation.has_record)
         return [
             information,
             connections,
@@ -116,7 +120,7 @@ def compose(
             # After the restriction: rules name commands that exist.
             AccessControl(server, connections),
             ControlProtection(server.engine),
-            SentinelRotation(server, driver),
+            rotation,
         ]
 
     return Server(config, log, clock, network, build, files, seed)

@@ -29,6 +29,9 @@ class SentinelRotation(CredentialRotation):
         options += [cluster.options for cluster in state.clusters.values()]
         return [each for each in options if each.auth_user in DEFAULT_NAMES]
 
+    def shows_values(self) -> bool:
+        return False  # its clients may need no password, or another one than those of the nodes
+
     def list_logins(self) -> list[str]:
         state = self._driver.state
         to_peers = [state.sentinel_pass] if state.sentinel_user in DEFAULT_NAMES else []

@@ -18,7 +18,7 @@ NEEDS_CLUSTER_SECRET: Final = (
 )
 
 # The administrative commands and containers that remain subject to the ACL alone. The handlers of
-# CONFIG GET, CONFIG SET, CLIENT KILL and CLIENT UNBLOCK restrict their arguments.
+# CONFIG GET, CONFIG SET, CLIENT KILL, CLIENT UNBLOCK and CLUSTER ROUTERS restrict their arguments.
 UNRESERVED: Final = frozenset(
     (
         *(b"acl", b"config", b"commandlog", b"hotkeys", b"latency", b"slowlog"),

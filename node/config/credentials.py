@@ -25,6 +25,7 @@ from dataclasses import asdict, dataclass
 from typing import Final
 
 from sentrio.node.config.syntax import encode
+from sentrio.node.system.checksums import COMMENT_SEAL
 from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.system.replacement import read_file, replace_file
 
@@ -75,15 +76,19 @@ def hash_value(value: str) -> str:
 def read_changes(path: str, files: Files = SYSTEM_FILES) -> dict[str, CredentialChange]:
     """Return the changes by kind, or none without a file. Raises OSError, ValueError."""
     try:
-        content = json.loads(read_file(path, files))
-        return {kind: CredentialChange(**fields) for kind, fields in content.items()}
+        content = json.loads(COMMENT_SEAL.check(read_file(path, files)))
+        changes = {kind: CredentialChange(**fields) for kind, fields in content.items()}
     except FileNotFoundError:
         return {}
     except (TypeError, AttributeError) as error:
         raise ValueError(error) from None
+    for kind, change in changes.items():
+        if change.stage not in STAGES:
+            raise ValueError(f"the change of the {kind} has an unknown stage")
+    return changes
 
 
 def write_changes(path: str, changes: Mapping[str, CredentialChange], files: Files) -> None:
     """Replace the file, which only its owner may read. Raises OSError."""
     content = json.dumps({kind: asdict(change) for kind, change in changes.items()}, indent=2)
-    replace_file(path, content.encode() + b"\n", 0o600, files)
+    replace_file(path, COMMENT_SEAL.add(content.encode() + b"\n"), 0o600, files)

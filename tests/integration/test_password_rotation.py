@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.testing import SENTRIO, scale_timeout, wait_until
+from sentrio.node.config.credentials import hash_value
+from sentrio.testing import SENTRIO, SentinelProcess, scale_timeout, wait_until
 from tests.plain_clients import Worker, use_redis_py
 from tests.rotations import (
     NEW,
@@ -21,6 +22,7 @@ from tests.rotations import (
     run_cluster,
     start_worker,
 )
+from tests.servers import sentinel_command
 from tests.wire import OK, Client, Error, info
 
 ADD = ("cluster", "password", "add", "--yes")
@@ -128,6 +130,11 @@ def test_refusals_and_the_folder_of_a_deployment(tmp_path: Path) -> None:
         return done.stdout
 
     with run_cluster(tmp_path / "up", 1) as cluster:
+        with Client(cluster.describe()["sentinels"][0]["port"]) as client:
+            assert client("AUTH", OLD) == OK
+            wait_until(
+                lambda: "master,router" in repr(client("SENTINEL", "MASTERS")), "the router", 60
+            )
         assert "SENTRIO_NEW_PASSWORD" in refuse(*ADD)  # the folder is another cluster's
         assert "password add" in refuse(*RETIRE)
         assert "16 to 512" in refuse(*ADD, new="short")
@@ -156,3 +163,19 @@ def test_refusals_and_the_folder_of_a_deployment(tmp_path: Path) -> None:
         assert list_accepted(cluster, OLD, new) == {(new,)}
         assert not json.loads(cluster.run(*RETIRE, "--json"))["changed"]
         assert new not in cluster.output
+
+        # This is the state after `add --secret`, if the password was also the secret.
+        for node in cluster.describe()["nodes"]:
+            with Client(node["port"]) as client:
+                assert client("AUTH", cluster.secret) == OK
+                assert client("CONFIG", "SET", "cluster-previous-secret", new) == OK
+        assert "retire --secret" in refuse(*ADD, new=NEW)
+
+
+def test_a_sentinel_shows_only_the_hash_of_a_new_value() -> None:
+    with SentinelProcess(sentinel_command(), []) as sentinel, Client(sentinel) as client:
+        for kind in ("PASSWORD", "SECRET"):
+            assert client("CREDENTIALS", kind, "ADD", NEW) == OK
+            reply = repr(client("CREDENTIALS", kind))
+            assert NEW not in reply
+            assert hash_value(NEW) in reply

@@ -125,7 +125,8 @@ def test_an_application_keeps_its_data_and_commands(deployment: Deployment) -> N
         *("CLUSTER MEET 127.0.0.1 1", "CLUSTER FAILOVER", "CLUSTER FORGET nobody"),
         *("CLUSTER ROUTER_ANNOUNCE 127.0.0.1 1", "CLUSTER TRANSACTION_FORGET id"),
         *("CLUSTER CATALOG x 1", "CLUSTER SETSLOT 0 STABLE", "CLIENT PAUSE 1"),
-        *("SHUTDOWN ABORT", "SAVE", "CONFIG SET masterauth x", "CONFIG SET sync-sentinels a:1"),
+        *("CLUSTER ROUTERS FORGET", "CLUSTER ROUTERS FORGET 127.0.0.1:1"),
+        *("SHUTDOWN ABORT", "SAVE", "CONFIG SET masteruser x", "CONFIG SET sync-sentinels a:1"),
         *("CONFIG SET protected-control no", "CONFIG SET maxmemory 0 cluster-announce-port 1"),
     ],
 )
@@ -294,6 +295,7 @@ def test_the_tools_report_with_the_password(deployment: Deployment) -> None:
 def test_a_new_password_does_not_stop_a_failover(deployment: Deployment) -> None:
     with log_in(deployment.router, PASSWORD) as client:
         assert client("CONFIG", "SET", "requirepass", "changed") == OK
+        assert client("CONFIG", "SET", "masterauth", "ignored") == OK
     for port in range(deployment.base, deployment.base + 4):
         with log_in(port, deployment.secret) as operator:
             operator("CLIENT", "KILL", "TYPE", "normal")  # everyone has to log in again
@@ -327,6 +329,15 @@ def test_redis_replicates_and_monitors_with_the_secret() -> None:
             with sentinel:
                 operator("SUBSCRIBE", HELLO)
                 assert b"shop" in repr(operator.read()).encode()
+
+
+def test_an_application_sets_masterauth_without_effect(start_node: StartServer) -> None:
+    master = start_node(*PROTECTED)
+    with Client(start_node(*PROTECTED)) as replica:
+        assert replica("CONFIG", "SET", "masterauth", "wrong") == OK
+        assert replica("AUTH", "default", "control") == OK
+        assert replica("REPLICAOF", master.ip, master.port) == OK
+        wait_until(lambda: info(replica, "replication")["master_link_status"] == "up", "the link")
 
 
 def test_the_secret_changes_without_locking_anyone_out(start_node: StartServer) -> None:

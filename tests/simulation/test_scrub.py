@@ -202,12 +202,13 @@ def test_the_state_files_of_a_cluster_are_repaired() -> None:
     play(SyncCluster, "everysec", scenario, scrubs=True)
 
 
-@pytest.mark.parametrize("ending", ["nodes.conf.copy", "nodes.conf.settings"])
+@pytest.mark.parametrize("ending", ["nodes.conf.copy", "nodes.conf.settings", "credentials.json"])
 def test_the_companions_of_the_cluster_file_are_repaired(ending: str) -> None:
     async def scenario(cluster: SyncCluster) -> None:
         node = cluster.homes[TAGS[0]][0]
         assert isinstance(node, Machine)
         await share_a_setting(cluster)
+        await cluster.call(node, "CREDENTIALS", "PASSWORD", "ADD", "new")
         name = damage(node, ending)
         await trio.sleep(10)  # several passes
         stats = parse_info(await cluster.call(node, "INFO", "stats"))

@@ -54,16 +54,32 @@ def test_retiring_leaves_only_the_new_password(tmp_path: Path) -> None:
         assert list_accepted(server) == "bs"
 
 
-def test_an_edited_password_prevails_and_ends_the_record(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("kind", "accepted"), [("", "bs"), ("SECRET", "bst"), ("PASSWORD", "st")])
+def test_an_edited_password_prevails_and_revives_no_retired_one(
+    tmp_path: Path, kind: str, accepted: str
+) -> None:
     with start(tmp_path) as server:
         change(server, "PASSWORD", "b", "RETIRE")
-    for password in "ca":
-        with start(tmp_path, password) as server:
-            assert list_accepted(server) == f"{password}s"
+    with start(tmp_path, "c") as server:
+        assert list_accepted(server) == "cs"
+        if kind:
+            change(server, kind, "t", "USE" if kind == "SECRET" else "RETIRE")
+    with start(tmp_path, "a") as server:
+        assert list_accepted(server) == accepted
 
 
-def test_a_damaged_record_prevents_the_start(tmp_path: Path) -> None:
-    (tmp_path / "credentials.json").write_text('{"password": {}}')
+@pytest.mark.parametrize(
+    ("first_line", "old", "new"),
+    [(0, '"b"', '"c"'), (1, '"retire"', '"retird"'), (1, '"old"', '"odd"')],
+    ids=["checksum", "stage", "field"],
+)
+def test_a_damaged_record_prevents_the_start(
+    tmp_path: Path, first_line: int, old: str, new: str
+) -> None:
+    with start(tmp_path) as server:
+        change(server, "PASSWORD", "b", "RETIRE")
+    path = tmp_path / "credentials.json"
+    path.write_text("\n".join(path.read_text().splitlines()[first_line:]).replace(old, new) + "\n")
     with pytest.raises(CannotStart, match="retired password"):
         start(tmp_path)
 

@@ -12,6 +12,7 @@ from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.mode.commands.family import ClusterFamily
+from sentrio.node.acl.control import NEEDS_CLUSTER_SECRET
 from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer
 from sentrio.node.engine.command import Group
 from sentrio.node.protocol.ports import MAX_PORT
@@ -57,6 +58,10 @@ class RouterRegistry(ClusterFamily):
         """
         action = argv[2].lower() if len(argv) > 2 else b""
         if action == b"forget" and len(argv) <= 4:
+            if self.engine.users.is_application(
+                ctx
+            ):  # a change of the secret would skip the router
+                raise ReplyError(NEEDS_CLUSTER_SECRET % b"CLUSTER ROUTERS FORGET")
             for address in argv[3:] or list(self._routers):
                 self._routers.pop(address, None)
             return OK

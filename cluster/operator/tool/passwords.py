@@ -31,6 +31,7 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable, WrongPassword
 from sentrio.node.client.login import Credentials
 from sentrio.node.config.credentials import ADD, PASSWORD, RETIRE, SECRET, STAGES, USE, hash_value
+from sentrio.node.config.logins import CONTROL_DIRECTIVES
 
 NEW_VARIABLE: Final = "SENTRIO_NEW_PASSWORD"
 VALID_VALUE: Final = re.compile(r"[A-Za-z0-9._~-]{16,512}")
@@ -62,16 +63,21 @@ class PasswordRequest:
 
 @dataclass(slots=True)
 class _Server:
-    """A server, its last change, and the hashes of all values that it has or had."""
+    """A server, its last change, and the hashes of all values that it has or had.
+
+    ``digest`` is the hash of the change's new value. Only nodes tell the ``value`` itself.
+    """
 
     role: str
     connection: AsyncConnection
     stage: str
     value: str
+    digest: str
     hashes: set[str]
 
     def has_reached(self, stage: str, new: str) -> bool:
-        return self.value == new and STAGES.index(self.stage) >= STAGES.index(stage)
+        is_same = self.digest == hash_value(new)
+        return is_same and STAGES.index(self.stage) >= STAGES.index(stage)
 
 
 async def change_password(
@@ -151,7 +157,7 @@ class _Rotation:
         nodes = [member.address for member in topology.members.values()]
         for node in nodes:
             await self._add_server("node", node)
-        names = ("requirepass", "cluster-secret", "protected-control", "sync-sentinels")
+        names = ("requirepass", *CONTROL_DIRECTIVES, "sync-sentinels")
         first = self._servers[0].connection
         self._settings = parse_pairs(await first.call("CONFIG", "GET", *names))
         await self._add_sentinels(nodes[0])
@@ -176,7 +182,9 @@ class _Rotation:
                 ) from None
             raise Refused(f"The {role} {address} refuses: {error.text}") from None
         hashes = {digest.decode() for digest in fields["hashes"]}
-        self._servers.append(_Server(role, connection, fields["stage"], fields["value"], hashes))
+        self._servers.append(
+            _Server(role, connection, fields["stage"], fields["value"], fields["hash"], hashes)
+        )
         return connection
 
     async def _log_in(self, address: Address) -> AsyncConnection:
@@ -222,10 +230,9 @@ class _Rotation:
 
     async def _list_peers(self, sentinel: AsyncConnection) -> dict[str, Address]:
         """Return the other sentinels by ID. Raises Refused if this one serves other deployments."""
-        clusters, masters = [
-            [parse_pairs(row)["name"] for row in await sentinel.call("SENTINEL", word)]
-            for word in ("CLUSTERS", "MASTERS")
-        ]
+        clusters = [parse_pairs(row)["name"] for row in await sentinel.call("SENTINEL", "CLUSTERS")]
+        listed = map(parse_pairs, await sentinel.call("SENTINEL", "MASTERS"))
+        masters = [row["name"] for row in listed if "router" not in row["flags"].split(",")]
         if len(clusters) != 1 or not all(name.startswith(f"{clusters[0]}/") for name in masters):
             raise Refused(
                 f"The sentinel {sentinel.address} does not monitor this cluster alone, and could "
@@ -269,8 +276,11 @@ class _Rotation:
 
     def _find_pending(self) -> str:
         """Return the value of an unfinished change, or nothing. Raises Refused."""
-        pending = {server.value for server in self._servers if server.stage in (ADD, USE)}
-        if len(pending) > 1 and not self._request.new:
+        values = {server.digest: server.value for server in self._servers if server.value}
+        pending = {
+            values.get(each.digest, "") for each in self._servers if each.stage in (ADD, USE)
+        }
+        if (len(pending) > 1 or "" in pending) and not self._request.new:
             raise Refused(
                 f"The servers have been given different values. Set {NEW_VARIABLE} to the one to "
                 f"keep, and run {self._command.format('add')}."
@@ -313,7 +323,13 @@ class _Rotation:
                 "The password is also the cluster secret, as which it would stay valid. Change the "
                 "secret first, with --secret."
             )
-        if new in (password, secret):
+        previous = self._settings.get("cluster-previous-secret", "")
+        if self._request.kind == PASSWORD and password == previous:
+            raise Refused(
+                "The password is also the previous cluster secret, as which it would stay valid. "
+                "Run `sentrio cluster password retire --secret` first."
+            )
+        if new in (password, secret, previous):
             raise Refused(
                 f"{NEW_VARIABLE} is in use as the password or the secret. Choose another."
             )
@@ -324,7 +340,7 @@ class _Rotation:
         values = Counter(
             server.value
             for server in self._servers
-            if server.stage in (USE, RETIRE) and pending in ("", server.value)
+            if server.value and server.stage in (USE, RETIRE) and pending in ("", server.value)
         )
         if not values:
             raise Refused(

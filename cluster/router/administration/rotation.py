@@ -25,5 +25,8 @@ class RouterRotation(CredentialRotation):
         if self.engine.users.is_control_protected and not is_operator:
             raise ReplyError(NEEDS_CLUSTER_SECRET % b"The command 'credentials'")
 
+    def shows_values(self) -> bool:
+        return False
+
     def has_own_password(self) -> bool:
         return has_own_password(self.engine.config)

@@ -6,7 +6,6 @@ of a change, and the file that carries it over a restart.
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -55,10 +54,19 @@ class CredentialRotation(Component):
         super().__init__(server.engine)
         self._server = server
         self._config = server.config
-        self._path = str(Path(server.config.text("dir"), CREDENTIALS_NAME))
+        self.path = str(Path(server.config.text("dir"), CREDENTIALS_NAME))
         self._changes: dict[str, CredentialChange] = {}
         # By kind: the hashes of the values in the configuration, which a restart brings back.
         self._configured: dict[str, set[str]] = {}
+        self._overridden: set[str] = set()  # the kinds whose record an edit has put out of force
+
+    def has_record(self) -> bool:
+        """Return whether the file at ``path`` must exist."""
+        return bool(self._changes)
+
+    def save(self) -> None:
+        """Write the file again. Raises OSError."""
+        write_changes(self.path, self._changes, self._server.files)
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
@@ -69,32 +77,35 @@ class CredentialRotation(Component):
     def installed(self) -> None:
         """Replace the configured values that are former ones. Raises CannotStart."""
         try:
-            recorded = read_changes(self._path, self._server.files)
+            self._changes = read_changes(self.path, self._server.files)
         except (OSError, ValueError) as error:
             raise CannotStart(
-                f"{self._path} cannot be read: {error}. Without it, a retired password could be "
+                f"{self.path} cannot be read: {error}. Without it, a retired password could be "
                 "valid again. Put the current password and secret into the configuration, and "
                 "delete the file."
             ) from None
         self._configured = {kind: self._hash_values(kind) for kind in (SECRET, PASSWORD)}
         for kind, configured in self._configured.items():
-            change = recorded.get(kind)
+            change = self._changes.get(kind)
             # A value that this server has never had is an edit by the operator, which prevails.
-            if change is not None and configured & change.known:
-                self._changes[kind] = change
+            # The record stays, since the edit may be a mistake, and the retired value come back.
+            if change is None or not configured & change.known:
+                self._overridden.add(kind)
+            else:
                 self._apply(kind, change)
                 if configured - self._hash_values(kind):
                     self._config.warn(
-                        f"The configured {kind} has been replaced by the one in {self._path}."
+                        f"The configured {kind} has been replaced by the one in {self.path}."
                     )
-        if self._changes != recorded:
-            with contextlib.suppress(OSError):  # the next start decides the same
-                write_changes(self._path, self._changes, self._server.files)
 
     # What differs between the kinds of servers.
 
     def authorize(self, session: Session) -> None:
         """Raise ReplyError unless a client may use the command. A node has done so earlier."""
+
+    def shows_values(self) -> bool:
+        """Return whether the command tells a new value. On a node, CONFIG GET does so as well."""
+        return True
 
     def has_own_password(self) -> bool:
         """Return whether `requirepass` is unrelated to the password of the nodes."""
@@ -132,8 +143,8 @@ class CredentialRotation(Component):
         return hashes | self._hash_passwords() if kind == PASSWORD else hashes
 
     def _find_change(self, kind: str) -> CredentialChange | None:
-        """Return the recorded change, unless another command has overwritten its new value."""
-        change = self._changes.get(kind)
+        """Return the recorded change, unless an edit or a command has overwritten its new value."""
+        change = None if kind in self._overridden else self._changes.get(kind)
         if change is None or (kind == PASSWORD and not self._hash_passwords()):
             return change
         values = self._hash_passwords() if kind == PASSWORD else self._hash_values(kind)
@@ -186,7 +197,10 @@ class CredentialRotation(Component):
         syntax="<PASSWORD | SECRET> [<ADD | USE | RETIRE> value]",
     )
     def credentials(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Enter a stage, or else return the last change's stage and value and the former hashes."""
+        """Enter a stage, or else return the last change and the hashes of all known values.
+
+        The change's `value` is empty on sentinels and routers, which tell only its `hash`.
+        """
         words = [decode(word) for word in argv]
         argv[2:] = [REDACTED] * len(argv[2:])
         self.authorize(ctx)
@@ -201,7 +215,8 @@ class CredentialRotation(Component):
             return Map(
                 [
                     *(b"stage", encode(change.stage if change else "")),
-                    *(b"value", encode(change.new if change else "")),
+                    *(b"value", encode(change.new if change and self.shows_values() else "")),
+                    *(b"hash", encode(hash_value(change.new) if change else "")),
                     *(b"hashes", [digest.encode() for digest in sorted(hashes)]),
                 ]
             )
@@ -215,11 +230,12 @@ class CredentialRotation(Component):
         if stage == RETIRE:  # ACL SETUSER may have added passwords since the change began
             change.replaced = sorted({*change.replaced, *self._hash_values(kind)})
         try:
-            write_changes(self._path, self._changes | {kind: change}, self._server.files)
+            write_changes(self.path, self._changes | {kind: change}, self._server.files)
         except OSError as error:
-            details = encode(self._path), encode(explain(error))
+            details = encode(self.path), encode(explain(error))
             raise ReplyError(refusals.CREDENTIALS_NOT_SAVED % details) from None
         self._changes[kind] = change
+        self._overridden.discard(kind)
         self._apply(kind, change)
         self.engine.log.notice(f"The change of the {kind} has reached the stage {change.stage}.")
         return OK

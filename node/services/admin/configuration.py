@@ -31,9 +31,10 @@ MAX_CACHED_REPLIES: Final = 64
 MAX_CACHED_REPLY_BYTES: Final = 32 * 1024
 
 # All that `protected-control` lets an application set. The two exceptions decide whether a busy
-# server answers sentinels, and whether it disconnects them.
+# server answers sentinels, and whether it disconnects them. `masterauth` is ignored then, but
+# procedures for changing the password of Redis set it.
 APPLICATION_DIRECTIVES: Final = frozenset(
-    ("requirepass", *(each.name for each in (*MEMORY, *ENCODINGS, *MONITORING)))
+    ("requirepass", "masterauth", *(each.name for each in (*MEMORY, *ENCODINGS, *MONITORING)))
 ) - {"busy-reply-threshold", "maxmemory-clients"}
 
 HELP: Final = (
