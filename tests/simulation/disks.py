@@ -7,7 +7,7 @@ from typing import Final, TextIO
 
 import trio
 
-from tests.simulation.everything import Helper, Simulation, simulate
+from tests.simulation.everything import Helper, Node, Simulation, simulate
 from tests.simulation.trace import Trace
 from tests.simulation.two_shards import get_record, is_recorded
 from tests.workload.damage import DamageWorkload, OneShard
@@ -33,8 +33,9 @@ async def _disturb_syncs(simulation: Simulation, workload: DamageWorkload) -> No
         if draw.random() < 0.5:
             # Right after a handover, the new master is the only member. Without a log, no copy is
             # then provably complete, and the shard reports that it may have lost writes.
-            is_alone = is_recorded(victim) and len(get_record(victim).members) == 1
-            has_good_copy = not is_alone or shard.persistence != "snapshots"
+            if isinstance(victim, Node) and is_recorded(victim):
+                is_alone = len(get_record(victim).members) == 1
+                has_good_copy = not is_alone or shard.persistence != "snapshots"
             victim.crash(power=True)
         await trio.sleep(draw.random())
         if not victim.up:  # with `appendfsync always`, it has also exited by itself
