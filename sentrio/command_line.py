@@ -88,7 +88,7 @@ class _Programs(CliGroup):
         "deploy": (
             "sentrio.cluster.operator.deploy.command",
             "deploy",
-            "Write the configuration for a cluster on three hosts or more.",
+            "Configure, install, upgrade or change a cluster on three hosts or more.",
         ),
         "down": (
             "sentrio.cluster.operator.up.command",

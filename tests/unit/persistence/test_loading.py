@@ -142,9 +142,10 @@ async def test_an_unreadable_file(
     start: Start, folder: Path, files: FaultyFiles, method: str, number: int, text: str
 ) -> None:
     write(folder / "dump.rdb", (0, b"key", b"value", None))
+    node = start()
     files.fail(method, number, 3 if method == "open" else 1)  # the manifest and its copy are first
     with pytest.raises(LoadFailed):
-        await start().server.load()
+        await node.server.load()
     assert any(text in line for line in log_of(folder))
 
 
