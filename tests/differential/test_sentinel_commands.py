@@ -341,7 +341,8 @@ def test_commands_that_there_are(pair: Pair) -> None:
     missing = names["real"] - names["ours"]
     assert not {name for name in missing if not name.startswith("acl")}
     more = {name for name in names["ours"] - names["real"] if not name.startswith("sentinel|")}
-    assert more == {"client|capa", "client|no-touch", "client|setinfo", "quit", "reset"}
+    clients = {"client|capa", "client|no-touch", "client|setinfo"}
+    assert more == {*clients, "credentials", "quit", "reset"}
     subcommands = {f"sentinel|{name.lower()}" for name in CLUSTERS | IN_SYNC_SETS | VALKEY}
     assert names["ours"] - names["real"] - more == subcommands
 

@@ -134,6 +134,10 @@ def test_newer_servers_take_turns_with_our_folder(
         with ServerProcess(node_command(), "--replicaof", "127.0.0.1", str(node.port)) as replica:
             node.call("CONFIG", "SET", "repl-diskless-sync-delay", 0)
             replica.wait_until_synchronized()  # From now on, the log has replication offsets.
+        wait_until(
+            lambda: "rdb_bgsave_in_progress:0" in node.call("INFO", "persistence"),
+            "the end of the child that has served the replica",
+        )
         fill(client)
         assert client("BGREWRITEAOF") == STARTED
         rewritten(client)
