@@ -132,7 +132,8 @@ class Succession:
     async def _end_with_owner(self) -> None:
         """Do what `die_with_parent` did for the first process. The kernel does not pass that on."""
         pid, number = self._owner
-        while is_running(pid):  # noqa: ASYNC110 only a parent is told of an exit
+        # Only a parent can wait for a process to exit, so this process has to poll.
+        while is_running(pid):  # noqa: ASYNC110
             await trio.sleep(OWNER_POLL_INTERVAL_SECONDS)
         signal.raise_signal(number)
 

@@ -65,7 +65,7 @@ class Log:
     path         the log file, opened for each line, so that it can be rotated; "": use `descriptor`
     role         the letter in each line; the component that knows the process's role sets it
     descriptor   the open file that is used without a path, standard output by default
-    on_damage    is told what `damage` logs, so that operators see it elsewhere too
+    on_damage    called with each finding that `damage` logs, for INFO and the metrics
 
     A line that cannot be written is dropped silently: a full disk must not stop the server.
     """

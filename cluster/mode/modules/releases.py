@@ -17,6 +17,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.machine.state import ClusterNode
+from sentrio.cluster.mode.migration.slot_pause import WRITING_SCRIPTS
 from sentrio.node.engine.command import MODULE, WRITE, Command
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_MODULES
@@ -29,7 +30,6 @@ if TYPE_CHECKING:
     from sentrio.node.module_api.component import Modules
 
 RESTORING: Final = (b"restore", b"restore-asking")
-WRITING_SCRIPTS: Final = (b"eval", b"evalsha", b"fcall")
 UNREADABLE: Final = (
     b"The replica %b cannot read the format %b, which this master's module writes. Load the same "
     b"release of the module there, or stop that replica."

@@ -24,7 +24,7 @@ def renew_value(value: str, kinds: tuple[str, ...]) -> str:
     """Return what has replaced a value as the first of these kinds of credential, or the value."""
     path = os.environ.get(FOLLOW_VARIABLE)
     if path and value:
-        # If the file cannot be read, the servers' refusal says what is wrong.
+        # With an unreadable file, the old value is tried, and a failed login reports the problem.
         with contextlib.suppress(OSError, ValueError):
             changes = read_changes(path)
             renewed = (changes[kind].renew(value) for kind in kinds if kind in changes)

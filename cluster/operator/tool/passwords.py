@@ -35,7 +35,7 @@ from sentrio.node.config.logins import CONTROL_DIRECTIVES
 
 NEW_VARIABLE: Final = "SENTRIO_NEW_PASSWORD"
 VALID_VALUE: Final = re.compile(r"[A-Za-z0-9._~-]{16,512}")
-"""Such a value needs no quoting in a URL, a shell, JSON or a config file."""
+"""The allowed passwords and secrets. They need no quoting in URLs, shells or files."""
 GENERATED_BYTES: Final = 32
 HELLO_TIMEOUT_SECONDS: Final = 5.0
 """Sentinels announce themselves every two seconds."""
