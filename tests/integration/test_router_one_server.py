@@ -522,6 +522,22 @@ def test_other_routers_adopt_a_new_password(pair: Cluster) -> None:
         wait_until(lambda: "Restart the router with" in late.log, "the remedy")
 
 
+def test_a_router_adopts_a_new_password_before_it_opens_a_connection() -> None:
+    with make_cluster([OURS] * 2) as group:
+        cluster = group.form(2)
+        assert cluster.router.call("CONFIG", "SET", "requirepass", "old") == "OK"
+        with (
+            RouterProcess(cluster.nodes, "--requirepass", "old") as other,
+            Client(other) as client,
+            Client(cluster.router) as admin,
+        ):
+            assert client("AUTH", "old") == admin("AUTH", "old") == OK
+            assert admin("CONFIG", "SET", "requirepass", "new") == OK
+            # The router needs connections of its own for a request that spans both shards.
+            assert client("AUTH", "new") == OK
+            assert client("MSET", "a", 1, "b", 1) == OK
+
+
 def test_without_a_catalog_settings_reach_the_nodes_that_are_up(pair: Cluster) -> None:
     master, replica = pair.nodes
     with Client(pair.router) as client:

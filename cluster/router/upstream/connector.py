@@ -17,6 +17,7 @@ from sentrio.cluster.router.upstream.pool import Upstream
 from sentrio.cluster.router.upstream.probe import LoginDenied, NotSentrio
 from sentrio.cluster.router.upstream.request import Request
 from sentrio.node.client.errors import Unreachable
+from sentrio.node.config.syntax import decode
 from sentrio.node.engine.suspension import BUSY
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR, MalformedReply
@@ -54,14 +55,14 @@ class Connector:
             return
         close = partial(_close, stream)
         try:
-            upstream.process = await self._discovery.identify(target)
-            with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
-                refusal = await _handshake(self._dispatcher, stream, upstream)
-                if not refusal and upstream.process is UNKNOWN:
-                    await _serve_urgent(stream, upstream)
-                    refusal = encode_error(BUSY.text)
-        except LoginDenied:
-            refusal = NO_ACCESS
+            credentials = self._discovery.credentials
+            is_own_login = decode(upstream.pool.identity.password) == credentials.password
+            refusal = await self._set_up(stream, upstream)
+            if refusal == NO_ACCESS or (is_own_login and refusal.startswith(b"-WRONGPASS")):
+                # The password may have been changed through another router a moment ago.
+                await self._discovery.look_for_new_password()
+                if self._discovery.credentials is not credentials:
+                    refusal = await self._set_up(stream, upstream)
         except NotSentrio:
             refusal = encode_error(refusals.NOT_A_SENTRIO_NODE % str(target).encode())
         except (Unreachable, OSError, MalformedReply, trio.BrokenResourceError, trio.TooSlowError):
@@ -79,6 +80,19 @@ class Connector:
             return
         upstream.release = close
         upstream.begin(sock, self._open_wire(sock))
+
+    async def _set_up(self, stream: trio.abc.Stream, upstream: Upstream) -> bytes:
+        """Identify the node and log in. Return the error for the requests, or empty bytes."""
+        try:
+            upstream.process = await self._discovery.identify(upstream.target)
+        except LoginDenied:
+            return NO_ACCESS
+        with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
+            refusal = await _handshake(self._dispatcher, stream, upstream)
+            if not refusal and upstream.process is UNKNOWN:
+                await _serve_urgent(stream, upstream)
+                return encode_error(BUSY.text)
+        return refusal
 
     def _open_wire(self, sock: socket.socket) -> Any:
         # The descriptor of an encrypted connection must not be read directly.

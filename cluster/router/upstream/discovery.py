@@ -83,7 +83,7 @@ class Discovery:
         self._network = network
         self._log = log
         self._seeds = [dispatcher.find_target(*address) for address in seeds]
-        self._credentials = Credentials()
+        self.credentials = Credentials()
         self._default_password: str | None = None
         self._probes: dict[UpstreamNode, UpstreamProbe] = {}  # the node to ask next comes first
         # The IDs of the masters with slots, and of them and their replicas.
@@ -108,7 +108,7 @@ class Discovery:
         ``default_password`` is that of the nodes' default user, or None if the router keeps none.
         """
         self._default_password = default_password
-        self._credentials = credentials
+        self.credentials = credentials
         for target in list(self._probes):
             self._forget(target)
         self.refresh_soon()
@@ -118,7 +118,7 @@ class Discovery:
         probe = self._probes.get(target)
         if probe is None:
             clock = self._dispatcher.engine.clock
-            probe = UpstreamProbe(target, self._network, self._credentials, clock, self._is_ours)
+            probe = UpstreamProbe(target, self._network, self.credentials, clock, self._is_ours)
             self._probes[target] = probe
         return probe
 
@@ -236,18 +236,27 @@ class Discovery:
                 for target in masters:
                     nursery.start_soon(ask, target)
 
+    async def look_for_new_password(self) -> None:
+        """Adopt the nodes' new password now, if they have one and a probe can read it."""
+        # Only a connection that logged in before the change can read the new password.
+        probe = next((each for each in self._probes.values() if each.is_open), None)
+        if probe is not None:
+            await self._follow_password(probe)
+
     async def _check_auth(self, probe: UpstreamProbe) -> None:
         """Follow changes of the nodes' password, unless that was done a moment ago."""
-        if trio.current_time() < self._auth_check_due:
-            return
+        if trio.current_time() >= self._auth_check_due:
+            await self._follow_password(probe)
+
+    async def _follow_password(self, probe: UpstreamProbe) -> None:
         self._auth_check_due = trio.current_time() + AUTH_CHECK_INTERVAL_SECONDS
-        credentials = self._credentials
+        credentials = self.credentials
         known = self._default_password
         with contextlib.suppress(Unreachable):
             is_required, is_wrong = await probe.try_password(known or "")
             self._password_listener.set_password_required(is_required)
             if known is not None and is_wrong and (password := await probe.fetch_password()):
-                if await self._is_accepted(password) and self._credentials is credentials:
+                if await self._is_accepted(password) and self.credentials is credentials:
                     self._log.notice("Adopting the new requirepass of the nodes")
                     self._password_listener.adopt_password(password)
 

@@ -62,7 +62,7 @@ class UpstreamProbe:
         self._is_ours = is_ours
         self._lock = trio.Lock()
         self.is_script_busy = False  # the node's last reply was BUSY
-        self._is_open = False
+        self.is_open = False
         self._process = UNKNOWN  # at the other end of the open connection, once it is checked
         self._checks = 0  # identity checks started so far
         self._outcome: ServerInstance | Unreachable = UNKNOWN  # of the last one
@@ -73,7 +73,7 @@ class UpstreamProbe:
 
     def close(self) -> None:
         self._connection.close()
-        self._is_open = False
+        self.is_open = False
         self._process = UNKNOWN
 
     async def refresh(self) -> tuple[View, Reply, dict[str, str]]:
@@ -168,7 +168,7 @@ class UpstreamProbe:
     async def _ask(self, requests: Sequence[Sequence[str]]) -> list[Reply]:
         """Return the replies. If the connection has broken since its last use, open another."""
         while True:
-            was_open = self._is_open
+            was_open = self.is_open
             began_ns = self._clock.monotonic_ns()
             began = trio.current_time()
             try:
@@ -185,7 +185,7 @@ class UpstreamProbe:
                 if is_silent or not was_open:
                     raise
             else:
-                self._is_open = True
+                self.is_open = True
                 self.target.silent_since_ns = 0
                 last = replies[-1]
                 self.is_script_busy = isinstance(last, ErrorReply) and last.code == "BUSY"
