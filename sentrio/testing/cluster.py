@@ -304,6 +304,9 @@ class Cluster(ServerGroup[ClusterNode]):
         for replica in (replica for shard in shards for replica in shard["replicas"]):
             if replica["id"] in in_sync and not replica["slave-priority"]:
                 raise NotWhole(f"{sentinel.name} does not know that {replica['port']} is in sync")
+            # A sentinel promotes no replica that it last saw before the first synchronization.
+            if replica["id"] in replicas - in_sync and replica["master-link-status"] != "ok":
+                raise NotWhole(f"{sentinel.name} does not see {replica['port']} as connected")
 
     def _has_first_shape(self) -> bool:
         assert self._last_view is not None
