@@ -11,8 +11,8 @@ from typing import Final
 import pytest
 
 from sentrio.node.client.errors import ErrorReply
-from sentrio.testing import SENTRIO, Cluster, wait_until
-from tests.wire import Client, Error
+from sentrio.testing import SENTRIO, Cluster, RouterProcess, wait_until
+from tests.wire import Client, Error, ask
 
 SOURCE: Final = """
 from sentrio.modules import Context, Key, Module
@@ -92,6 +92,9 @@ def test_clients_of_a_router_wait_until_a_replica_can_read_the_format(tmp_path: 
                 return isinstance(client("TILL.ADD", "a", 0), Error)
 
         wait_until(is_refused, "the master to notice its replica's release")
+        with RouterProcess(cluster.nodes, "--router-timeout", "0") as impatient:
+            write = ("EVAL", "return redis.call('INCR', KEYS[1])", 1, "{a}count")
+            wait_until(lambda: "Load the same release" in str(ask(impatient, *write)), "the remedy")
         script = "redis.call('INCR', KEYS[1]) return redis.call('TILL.ADD', KEYS[2], 10)"
         requests: list[tuple[str | int, ...]] = [
             ("TILL.ADD", "a", 10),
@@ -103,7 +106,8 @@ def test_clients_of_a_router_wait_until_a_replica_can_read_the_format(tmp_path: 
             clients = [stack.enter_context(Client(cluster.router)) for _ in requests]
             for client, request in zip(clients, requests, strict=True):
                 client.send(*request)
-            assert cluster.router.call("EXISTS", "a") == 0
+            # At the router, this read would wait behind the refused requests for its slot.
+            assert master.call("EXISTS", "a") == 0
             path.write_text(SOURCE.format(version=2, padding=0))
             replica.restart()
             assert [each for client in clients if isinstance(each := client.read(), Error)] == []

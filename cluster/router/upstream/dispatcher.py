@@ -63,7 +63,7 @@ from sentrio.cluster.router.upstream.sequence import is_worth_a_transaction, mus
 from sentrio.cluster.router.upstream.verified import VerifiedLogins
 from sentrio.node.engine.proxies import CROWDED, DISTRIBUTED, STOPPED
 from sentrio.node.protocol.resp import encode_error
-from sentrio.node.protocol.retries import OUTAGES, REDIRECTS, TRY_AGAIN
+from sentrio.node.protocol.retries import MIXED_RELEASES, OUTAGES, REDIRECTS, TRY_AGAIN
 from sentrio.node.protocol.slots import SLOTS
 
 if TYPE_CHECKING:
@@ -520,8 +520,10 @@ class Dispatcher(PoolDriver):
                 self.send(pool, request)
         elif wire.startswith(REDIRECTS):
             self._redirect(upstream, request, wire)
+        elif wire.startswith(TRY_AGAIN) and not wire.startswith(MIXED_RELEASES):
+            self.delay(pool, request, UNBOUND)
         else:
-            self.delay(pool, request, UNBOUND if wire.startswith(TRY_AGAIN) else wire)
+            self.delay(pool, request, wire)
 
     def _redirect(self, upstream: Upstream, request: Request, wire: bytes) -> None:
         """Follow MOVED or ASK."""
