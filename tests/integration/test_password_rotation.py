@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.node.config.credentials import hash_value
 from sentrio.testing import SENTRIO, SentinelProcess, scale_timeout, wait_until
 from tests.plain_clients import Worker, use_redis_py
 from tests.rotations import (
@@ -172,10 +171,9 @@ def test_refusals_and_the_folder_of_a_deployment(tmp_path: Path) -> None:
         assert "retire --secret" in refuse(*ADD, new=NEW)
 
 
-def test_a_sentinel_shows_only_the_hash_of_a_new_value() -> None:
+def test_a_sentinel_shows_neither_values_nor_their_hashes() -> None:
     with SentinelProcess(sentinel_command(), []) as sentinel, Client(sentinel) as client:
         for kind in ("PASSWORD", "SECRET"):
             assert client("CREDENTIALS", kind, "ADD", NEW) == OK
-            reply = repr(client("CREDENTIALS", kind))
-            assert NEW not in reply
-            assert hash_value(NEW) in reply
+            assert client("CREDENTIALS", kind) == [b"stage", b"add", b"value", b"", b"hashes", []]
+            assert [client("CREDENTIALS", kind, "CHECK", value) for value in (OLD, NEW)] == [0, 1]

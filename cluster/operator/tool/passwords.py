@@ -65,19 +65,18 @@ class PasswordRequest:
 class _Server:
     """A server, its last change, and the hashes of all values that it has or had.
 
-    ``digest`` is the hash of the change's new value. Only nodes tell the ``value`` itself.
+    Only nodes tell ``hashes`` and the change's new ``value``. For another server, ``value`` is the
+    node's value that the server has confirmed, or empty.
     """
 
     role: str
     connection: AsyncConnection
     stage: str
     value: str
-    digest: str
     hashes: set[str]
 
     def has_reached(self, stage: str, new: str) -> bool:
-        is_same = self.digest == hash_value(new)
-        return is_same and STAGES.index(self.stage) >= STAGES.index(stage)
+        return self.value == new and STAGES.index(self.stage) >= STAGES.index(stage)
 
 
 async def change_password(
@@ -182,16 +181,21 @@ class _Rotation:
                 ) from None
             raise Refused(f"The {role} {address} refuses: {error.text}") from None
         hashes = {digest.decode() for digest in fields["hashes"]}
-        self._servers.append(
-            _Server(role, connection, fields["stage"], fields["value"], fields["hash"], hashes)
-        )
+        server = _Server(role, connection, fields["stage"], fields["value"], hashes)
+        if server.stage and not server.value:
+            for value in self._list_values():
+                if await connection.call("CREDENTIALS", self._request.kind, "CHECK", value):
+                    server.value = value
+        self._servers.append(server)
         return connection
+
+    def _list_values(self) -> list[str]:
+        return list(dict.fromkeys(server.value for server in self._servers if server.value))
 
     async def _log_in(self, address: Address) -> AsyncConnection:
         """Return a connection. A new server may know only the new value. Raises Unreachable."""
         pool = self._pool
-        values = dict.fromkeys(server.value for server in self._servers if server.value)
-        logins = [pool.credentials, *(Credentials("", value) for value in values)]
+        logins = [pool.credentials, *(Credentials("", value) for value in self._list_values())]
         connection = pool.open_anonymous(address, pool.timeout)
         self._connections.callback(connection.close)
         while True:
@@ -276,10 +280,7 @@ class _Rotation:
 
     def _find_pending(self) -> str:
         """Return the value of an unfinished change, or nothing. Raises Refused."""
-        values = {server.digest: server.value for server in self._servers if server.value}
-        pending = {
-            values.get(each.digest, "") for each in self._servers if each.stage in (ADD, USE)
-        }
+        pending = {each.value for each in self._servers if each.stage in (ADD, USE)}
         if (len(pending) > 1 or "" in pending) and not self._request.new:
             raise Refused(
                 f"The servers have been given different values. Set {NEW_VARIABLE} to the one to "
@@ -340,7 +341,9 @@ class _Rotation:
         values = Counter(
             server.value
             for server in self._servers
-            if server.value and server.stage in (USE, RETIRE) and pending in ("", server.value)
+            if server.role == "node"
+            and server.stage in (USE, RETIRE)
+            and pending in ("", server.value)
         )
         if not values:
             raise Refused(

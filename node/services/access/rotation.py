@@ -6,6 +6,7 @@ of a change, and the file that carries it over a restart.
 
 from __future__ import annotations
 
+import hmac
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -104,7 +105,7 @@ class CredentialRotation(Component):
         """Raise ReplyError unless a client may use the command. A node has done so earlier."""
 
     def shows_values(self) -> bool:
-        """Return whether the command tells a new value. On a node, CONFIG GET does so as well."""
+        """Return whether the command tells values and hashes, as CONFIG GET and ACL do here."""
         return True
 
     def has_own_password(self) -> bool:
@@ -194,12 +195,13 @@ class CredentialRotation(Component):
         complexity="O(1)",
         summary="Reports or advances a change of this server's password or cluster secret. "
         "Only Sentrio has this command.",
-        syntax="<PASSWORD | SECRET> [<ADD | USE | RETIRE> value]",
+        syntax="<PASSWORD | SECRET> [<ADD | USE | RETIRE | CHECK> value]",
     )
     def credentials(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Enter a stage, or else return the last change and the hashes of all known values.
 
-        The change's `value` is empty on sentinels and routers, which tell only its `hash`.
+        Sentinels and routers tell only the `stage`, since a weak password can be recovered from
+        its hash. CHECK returns whether a value is the new one of the last change.
         """
         words = [decode(word) for word in argv]
         argv[2:] = [REDACTED] * len(argv[2:])
@@ -212,15 +214,17 @@ class CredentialRotation(Component):
             last = self._changes.get(kind)
             hashes = self._hash_values(kind) | self._configured[kind]
             hashes |= last.known if last else set()
+            is_shown = self.shows_values()
             return Map(
                 [
                     *(b"stage", encode(change.stage if change else "")),
-                    *(b"value", encode(change.new if change and self.shows_values() else "")),
-                    *(b"hash", encode(hash_value(change.new) if change else "")),
-                    *(b"hashes", [digest.encode() for digest in sorted(hashes)]),
+                    *(b"value", encode(change.new if change and is_shown else "")),
+                    *(b"hashes", [digest.encode() for digest in sorted(hashes) if is_shown]),
                 ]
             )
         stage, new = words[2].lower(), words[3]
+        if stage == "check":
+            return int(change is not None and hmac.compare_digest(encode(change.new), encode(new)))
         if stage not in STAGES or not new:
             raise ReplyError(SYNTAX_ERROR)
         if change is None or change.new != new:
