@@ -9,11 +9,14 @@ from typing import Final
 import pytest
 import trio
 
+from sentrio.cluster.router.router import Router
 from sentrio.node.client.codec import Reply, encode_requests
 from sentrio.node.client.errors import ErrorReply
-from tests.simulation.everything import Helper
+from sentrio.node.engine.component import find_component
+from tests.simulation.everything import Helper, Node
 from tests.simulation.two_shards import TwoShards, run_scenario
 from tests.workload.clients import Disconnected, Link
+from tests.workload.platform import Process
 
 COUNTER: Final = "{b}counter"
 INCREMENT: Final = ("INCR", COUNTER)
@@ -48,6 +51,22 @@ async def read_rest(link: Link) -> list[Reply]:
         while True:
             replies.append(await link.read())
     return replies
+
+
+def is_blocked(server: Process, *commands: bytes) -> bool:
+    """Return whether a client of a server is blocked in one of these commands."""
+    assert isinstance(server, Helper | Node)
+    assert server.server is not None
+    waits = [session.blocked for session in server.server.engine.sessions.values()]
+    return any(wait is not None and wait.argv[0] in commands for wait in waits)
+
+
+async def await_blocked(cluster: TwoShards, router: Helper) -> None:
+    """Wait until a command has found nothing, and waits at its master or in the router's queues."""
+    assert router.server is not None
+    queues = find_component(router.server.engine.components, Router).blocking.table.queues
+    master = cluster.first[0]
+    await cluster.wait_until(lambda: bool(queues) or is_blocked(master, b"BLPOP", b"XREAD"))
 
 
 async def read_counter(cluster: TwoShards, router: Helper) -> int:
@@ -145,6 +164,7 @@ def test_a_request_waits_for_a_failover() -> None:
 def test_requests_get_an_error_at_the_deadline() -> None:
     async def scenario(cluster: TwoShards) -> None:
         router, link = await start_router(cluster)
+        assert await call(link, *INCREMENT) == 1  # or the PING would wait for the admission
         for node in cluster.first:
             node.freeze(True)
         requests: list[Sequence[str]] = [INCREMENT, ["PING"], ["BLPOP", "{b}jobs", "0"], INCREMENT]
@@ -165,11 +185,11 @@ def test_an_element_that_a_node_has_just_popped_is_delivered() -> None:
         router, link = await start_router(cluster)
         master, replica = cluster.first
         await link.send([["BLPOP", "{b}jobs", "0"]])
-        await trio.sleep(0.2)
+        await await_blocked(cluster, router)
         replica.freeze(True)  # the master holds its replies until the replica has the pop
         async with trio.open_nursery() as nursery:
             nursery.start_soon(cluster.call, master, "RPUSH", "{b}jobs", "job")
-            await trio.sleep(0.05)
+            await cluster.wait_until(lambda: not is_blocked(master, b"BLPOP"))
             router.terminate()
             await trio.sleep(0.1)
             replica.freeze(False)
@@ -192,7 +212,7 @@ def test_a_command_that_blocks_behind_a_served_one_times_out(last: Sequence[str]
         router, link = await start_router(cluster)
         assert await call(link, "RPUSH", "{b}jobs", "job") == 1
         await link.send([INCREMENT, ["BLPOP", "{b}jobs", "0"], last, last])
-        await trio.sleep(0.2)
+        await await_blocked(cluster, router)
         router.terminate()
         assert await read_rest(link) == [1, [b"{b}jobs", b"job"], None, None]
 
@@ -211,7 +231,7 @@ def test_a_command_that_blocks_behind_a_sent_reply_times_out(
         assert await link.read() == b"0"
         if late_bytes:
             await link.stream.send_all(data[-late_bytes:])
-        await trio.sleep(0.2)
+        await await_blocked(cluster, router)
         router.terminate()
         assert await read_rest(link) == [None]
 
@@ -237,7 +257,7 @@ def test_a_command_that_blocks_after_a_finished_pipeline_is_left_unanswered() ->
         assert [await link.read(), await link.read()] == [1, 2]
         await trio.sleep(0.2)
         await link.send([POP, INCREMENT])
-        await trio.sleep(0.2)
+        await await_blocked(cluster, router)
         router.terminate()
         assert await read_rest(link) == []
         assert await read_counter(cluster, router) == 2
@@ -250,7 +270,7 @@ def test_a_wait_for_replicas_in_a_pipeline_is_answered() -> None:
         router, link = await start_router(cluster)
         assert await call(link, "RPUSH", "{b}jobs", "job") == 1
         await link.send([["BLPOP", "{b}jobs", "0"], ["WAIT", "9", "0"]])
-        await trio.sleep(0.2)
+        await cluster.wait_until(lambda: is_blocked(router, b"WAIT"))
         router.terminate()
         popped, error = await read_rest(link)
         assert popped == [b"{b}jobs", b"job"]
