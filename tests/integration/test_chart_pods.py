@@ -275,6 +275,15 @@ def test_lost_volumes_and_changed_addresses(tmp_path: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(0)
+def test_nodes_and_routers_load_the_modules(tmp_path: Path) -> None:
+    modules = {"limiter": (ROOT / "examples/modules/limiter.py").read_text()}
+    with installed(tmp_path, tls=False, shards=1, replicas=0, modules=modules) as release:
+        router = next(pod for pod in release.kubelet.list_running("router") if pod.is_ready)
+        assert [release.call(router, "LIMITER.ALLOW", "ada", 1) for _ in range(2)] == [1, 0]
+
+
+@pytest.mark.long
+@pytest.mark.timeout(0)
 def test_a_shard_whose_keys_fit_nowhere_else_stays(tmp_path: Path) -> None:
     with installed(tmp_path, tls=False, shards=2, replicas=0) as release:
         with release.writing():

@@ -122,11 +122,16 @@ class Pod(threading.Thread):
         self._uid = manifest["metadata"]["uid"]
         self._spec = manifest["spec"]
         (self._container,) = self._spec["containers"]
+        self._folders: dict[str, str] = {}  # of this machine, by the path of their mount
         self._variables: dict[str, str] = {}
         self._process: subprocess.Popen[bytes] | None = None
 
     def run(self) -> None:
         self._set_link("up")
+        self._folders = {
+            mount["mountPath"]: str(self._prepare_volume(mount["name"]))
+            for mount in self._container["volumeMounts"]
+        }
         self._variables = self._read_variables()
         self._report("Running")
         code = self._run_container()
@@ -162,7 +167,8 @@ class Pod(threading.Thread):
 
     def _run_container(self) -> int:
         """Run the container until it exits or the pod is deleted, and return its exit code."""
-        command = self._wrap([str(CONTAINER / "sentrio-container"), *self._container["args"]])
+        arguments = map(self._resolve_mount, self._container["args"])
+        command = self._wrap([str(CONTAINER / "sentrio-container"), *arguments])
         with self.log.open("a") as log:
             process = self._process = subprocess.Popen(
                 command, env=self._variables, stdout=log, stderr=log, start_new_session=True
@@ -179,6 +185,11 @@ class Pod(threading.Thread):
             process.wait(self._spec["terminationGracePeriodSeconds"])
         self.kill()
         return process.wait()
+
+    def _resolve_mount(self, word: str) -> str:
+        """Return this machine's path for a file in a volume, and any other word unchanged."""
+        mount, _, name = word.rpartition("/")
+        return f"{self._folders[mount]}/{name}" if mount in self._folders else word
 
     def _wrap(self, words: Sequence[str]) -> list[str]:
         # `ip netns exec` also gives the command a mount namespace of its own.
@@ -220,10 +231,7 @@ class Pod(threading.Thread):
 
     def _read_variables(self) -> dict[str, str]:
         """Return the container's environment, with folders of this machine for its mounts."""
-        folders = {
-            mount["mountPath"]: str(self._prepare_volume(mount["name"]))
-            for mount in self._container["volumeMounts"]
-        }
+        folders = self._folders
         found = {"HOSTNAME": self.name, "DATA": folders["/data"], "HOME": folders["/data"]}
         for variable in self._container["env"]:
             if "valueFrom" in variable:
@@ -257,4 +265,8 @@ class Pod(threading.Thread):
         if secret := volume.get("secret"):
             for key, content in self._read_secret(secret["secretName"]).items():
                 (folder / key).write_bytes(content)
+        if source := volume.get("configMap"):
+            data = self._plane.request("GET", f"{NAMESPACE}/configmaps/{source['name']}")["data"]
+            for key, text in data.items():
+                (folder / key).write_text(text)
         return folder
