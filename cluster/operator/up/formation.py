@@ -14,7 +14,6 @@ from sentrio.cluster.operator.deployment.local.plan import ClusterPlan
 from sentrio.cluster.operator.deployment.node_pool import NodePool, knows_all
 from sentrio.cluster.operator.deployment.topology import Topology
 from sentrio.cluster.operator.tool import forming
-from sentrio.cluster.operator.tool.membership import create
 from sentrio.cluster.operator.tool.move_options import MoveOptions
 from sentrio.node.client.errors import ErrorReply
 
@@ -38,8 +37,7 @@ async def form(pool: NodePool, plan: ClusterPlan, folder: Path, log: Callable[[s
         log("A node has lost its files, and joins the cluster as a new one")
         pool.entry = max(members, key=lambda member: len(member.view.members())).address
         await pool.wait_for(_has_masters, "Not all shards have a master", REJOIN_TIMEOUT_SECONDS)
-        request = forming.FormRequest(plan.addresses, plan.replicas, folder)
-        await forming.form(pool, request, MoveOptions(), EventDisplay(log))
+        await reconcile(pool, plan, folder, log)
         return
     topology = await pool.survey()
     whole = not topology.uncovered() and all(
@@ -56,7 +54,7 @@ async def form(pool: NodePool, plan: ClusterPlan, folder: Path, log: Callable[[s
         return
     if not plan.sync_replication:
         await _set_node_timeout(pool, plan, FORMATION_NODE_TIMEOUT_MS)
-    await create(pool, plan.addresses, plan.replicas, EventDisplay(log), min_masters=1)
+    await reconcile(pool, plan, folder, log)
     if not plan.sync_replication:
         await _set_node_timeout(pool, plan, plan.node_timeout)
 
@@ -67,11 +65,11 @@ def _has_masters(topology: Topology) -> bool:
     return not topology.uncovered() and set(states).isdisjoint(UNAVAILABLE_STATES)
 
 
-async def reshape(
-    pool: NodePool, plan: ClusterPlan, folder: Path, log: Callable[[str], None]
+async def reconcile(
+    pool: NodePool, plan: ClusterPlan, folder: Path, log: Callable[[str], None], prune: bool = False
 ) -> None:
-    """Make the cluster consist of exactly the plan's nodes. Raises ToolError, Unreachable."""
-    request = forming.FormRequest(plan.addresses, plan.replicas, folder, prune=True)
+    """Run `sentrio cluster form` for the plan's nodes. Raises ToolError, Unreachable."""
+    request = forming.FormRequest(plan.addresses, plan.replicas, folder, prune)
     await forming.form(pool, request, MoveOptions(), EventDisplay(log))
 
 

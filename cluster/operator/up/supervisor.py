@@ -48,7 +48,7 @@ from sentrio.cluster.operator.deployment.local.plan import (
 )
 from sentrio.cluster.operator.deployment.node_pool import NodePool, pause_polling
 from sentrio.cluster.operator.tool.forming import check_memory
-from sentrio.cluster.operator.up.formation import form, reshape
+from sentrio.cluster.operator.up.formation import form, reconcile
 from sentrio.cluster.operator.up.ports import claim_ports
 from sentrio.cluster.operator.up.processes import (
     LOG_NAME,
@@ -277,7 +277,7 @@ class ClusterSupervisor:
         write_size(self.folder, plan, max(plan.nodes, len(self.nodes)))
         self.plan = plan
         await self._start_nodes(plan.nodes)
-        await reshape(self.pool, plan, self.folder, self.log)
+        await reconcile(self.pool, plan, self.folder, self.log, prune=True)
         removed = self.nodes[plan.nodes :]
         del self.nodes[plan.nodes :]
         await stop(removed)
