@@ -33,6 +33,7 @@ from sentrio.cluster.router.sessions.unsupported import make_refusing_handlers
 from sentrio.cluster.router.upstream.connector import Connector
 from sentrio.cluster.router.upstream.discovery import Discovery
 from sentrio.cluster.router.upstream.dispatcher import RETRY_DELAY_NS, Dispatcher
+from sentrio.cluster.router.upstream.isolation import IsolationDetector
 from sentrio.cluster.router.upstream.pool import Upstream
 from sentrio.cluster.router.upstream.recovery import Recoveries
 from sentrio.cluster.router.upstream.request import Request
@@ -85,6 +86,7 @@ class Router(Component):
         self.discovery = Discovery(dispatcher, network, server.log, seeds, auth_gate)
         self._connector = Connector(dispatcher, self.discovery, network)
         self._watchdog = Watchdog(dispatcher, self.discovery, self._start)
+        self._isolation = IsolationDetector(self.discovery, server.network, server.log, self._start)
 
         broadcasts = Broadcasts(dispatcher, list_report_merges(dispatcher))
         scripts = ScriptPlans(dispatcher, broadcasts)
@@ -106,7 +108,7 @@ class Router(Component):
             handlers, logins, self.rights, transactions, cross_slot, broadcasting, self.blocking
         )
 
-        self._peers = Peers(server, dispatcher, self.discovery)
+        self._peers = Peers(server, dispatcher, self.discovery, self._isolation)
         add_server_handlers(handlers, broadcasting)
         clients = ClusterClients(handlers, dispatcher, self._peers, self._start)
         broadcasting.observers[b"acl|deluser"] = clients.disconnect_users
@@ -150,6 +152,7 @@ class Router(Component):
 
     def _collect(self) -> Fields:
         return [
+            ("router_state", self._isolation.state),
             ("router_mem_clients", self.engine.client_stats.clients_memory),
             ("router_links", self._links),
             ("router_mem_links", self._link_memory),
@@ -179,6 +182,7 @@ class Router(Component):
     def tick(self, now_ns: int) -> None:
         self.dispatcher.close_stale()
         self._watchdog.tick(now_ns)
+        self._isolation.tick(now_ns)
         self.blocking.table.tick(now_ns)
         self._claims.tick()
         self.rights.tick(now_ns)

@@ -29,7 +29,8 @@ A server is ready once it has loaded its data. In addition, a replica must be co
 master and fully synced, a cluster node must see the cluster as up, and a sentinel must be
 monitoring at least one master. A master with [synchronous replication](sync-replication.md) is not
 ready while its `sync_state` is `starting`, `deposed` or `stalled`. A restart would not help in
-those states, so `/healthz` still returns 200.
+those states, so `/healthz` still returns 200. A router must
+[reach its cluster](router.md#readiness).
 
 A scrape runs in half-millisecond slices, with clients served in between. The port accepts up to 32
 connections, and each request must arrive within ten seconds.

@@ -25,7 +25,7 @@ def find_fault(info: Mapping[str, object]) -> ServerFault | None:
     it has loaded its dataset; a replica also needs a completed synchronization and a connected
     master. A cluster node is ready while it considers the cluster up, and a sentinel while it
     monitors at least one master. A master with synchronous replication must be able to confirm its
-    replies.
+    replies, and a router must reach its cluster.
 
     >>> find_fault({"role": "master", "loading": 1})
     ServerFault(state='loading', unready_reason='loading the data from disk')
@@ -50,6 +50,10 @@ def find_fault(info: Mapping[str, object]) -> ServerFault | None:
         return ServerFault("cluster down", f"cluster_state is {state}")
     if info.get("redis_mode") == SENTINEL_MODE and not _is_set(info.get("sentinel_masters")):
         return ServerFault("no masters", "no master is monitored")
+    if info.get("router_state") == "starting":
+        return ServerFault("starting", "this router has not found its cluster yet")
+    if info.get("router_state") == "cut-off":
+        return ServerFault("cut off", "this router reaches fewer than half of the nodes")
     if sync_state == "read-only":
         return ServerFault(sync_state)
     if "err" in (info.get("rdb_last_bgsave_status"), info.get("aof_last_write_status")):

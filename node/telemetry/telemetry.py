@@ -85,7 +85,7 @@ class Telemetry(Component):
             # Servers without a metrics port save the memory of the HTTP libraries.
             from sentrio.node.telemetry.service import Service
 
-            self._service = Service(self.engine.log, self.collect, self._unready_reason)
+            self._service = Service(self.engine.log, self.collect, self.find_unready_reason)
         self._scope = trio.CancelScope()
         nursery.start_soon(self._serve, self._service, self._listeners, self._scope)
 
@@ -124,11 +124,13 @@ class Telemetry(Component):
             await pause()
         return samples
 
-    def _unready_reason(self) -> str:
+    def find_unready_reason(self) -> str:
+        """Return why `/readyz` fails, or nothing if the server is ready."""
         if self._server.shutdown_postponed:
             return "shutting down"
         info: dict[str, object] = {}
-        for collect in self._collectors("server", "persistence", "replication", "sentinel"):
+        sections = ("server", "persistence", "replication", "sentinel", "router")
+        for collect in self._collectors(*sections):
             info.update(collect())
         fault = find_fault(info)
         return "" if fault is None else fault.unready_reason

@@ -50,8 +50,14 @@ class RouterPoller:
             return
         live = [address for address in map(_read_live_address, reply) if address is not None]
         old = cluster.router
-        # Without a live router, the last one is the best guess. The node may just have restarted.
-        if not live or (old is not None and any(address.is_same(old) for address in live)):
+        if not live:
+            # The last router is the best guess, since the node may just have restarted. But if this
+            # sentinel seems to be cut off, clients had better ask another one.
+            down = [node.has(S_DOWN) for node in cluster.instances(machine.state)]
+            if 2 * sum(down) > len(down):
+                cluster.router = None
+            return
+        if old is not None and any(address.is_same(old) for address in live):
             return
         new = cluster.router = live[0]
         if old is not None:

@@ -17,6 +17,7 @@ from sentrio.cluster.router.client import Client
 from sentrio.cluster.router.sessions.auth_gate import has_own_password
 from sentrio.cluster.router.upstream.discovery import Discovery
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
+from sentrio.cluster.router.upstream.isolation import IsolationDetector
 from sentrio.cluster.router.upstream.node import UNKNOWN, ServerInstance, UpstreamNode
 from sentrio.node.acl.users import DEFAULT
 from sentrio.node.client.address import Address, parse_address
@@ -49,13 +50,21 @@ def find_id_base(run_id: str) -> int:
 class Peers:
     """Announces this router, finds the others, and connects to any server on a client's behalf."""
 
-    def __init__(self, server: Server, dispatcher: Dispatcher, discovery: Discovery) -> None:
+    def __init__(
+        self,
+        server: Server,
+        dispatcher: Dispatcher,
+        discovery: Discovery,
+        isolation: IsolationDetector,
+    ) -> None:
         self.id_base = find_id_base(server.run_id)
         self._config = server.config
         self._log = server.log
         self._network = server.tls.to_nodes
         self._dispatcher = dispatcher
         self._discovery = discovery
+        self._isolation = isolation
+        isolation.on_cut_off.append(self._retract_announcement)
         self._own_addresses: set[Address] = set()
         self._has_warned = False
         self._is_announcing = True
@@ -79,12 +88,16 @@ class Peers:
         self._own_addresses.clear()
 
     async def withdraw(self) -> None:
+        """Stop announcing this router, and retract the last announcement."""
+        self._is_announcing = False
+        await self._retract_announcement()
+
+    async def _retract_announcement(self) -> None:
         """Make the nodes list this router as down, so that sentinels stop naming it to clients.
 
         A node does so once the connection of the last announcement has closed.
         """
-        request = self._make_announcement()
-        self._is_announcing = False
+        request = self._describe_address()
 
         async def tell(node: UpstreamNode) -> None:
             with contextlib.suppress(Unreachable):
@@ -142,13 +155,17 @@ class Peers:
         return [address for address in addresses if address not in self._own_addresses]
 
     def _make_announcement(self) -> list[str]:
+        is_available = self._is_announcing and not self._isolation.is_cut_off
+        return self._describe_address() if is_available else ["CLUSTER", "ROUTERS"]
+
+    def _describe_address(self) -> list[str]:
         config = self._config
         # The port that the nodes' kind of connections can use comes first.
         names = ("tls-port", "port") if config.boolean("tls-cluster") else ("port", "tls-port")
         port = next(filter(None, map(config.integer, names)), 0)
         hosts = [host.strip("-") for host in config.values("bind")]
         host = hosts[0] if hosts and WILDCARD_ADDRESSES.isdisjoint(hosts) else ""
-        if not port or not self._is_announcing:
+        if not port:
             return ["CLUSTER", "ROUTERS"]
         return ["CLUSTER", "ROUTER_ANNOUNCE", host, str(port)]
 

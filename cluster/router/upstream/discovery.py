@@ -90,6 +90,8 @@ class Discovery:
         self._masters: set[str] = set()
         self._members: set[str] = set()
         self._lines: list[NodeLine] = []  # of the view that the slot map comes from
+        # The masters with slots and their replicas, without those that are flagged FAIL.
+        self.live_nodes: list[UpstreamNode] = []
         self._refresh_requested = trio.Event()
         self._logged_errors: dict[UpstreamNode, str] = {}  # what was last logged about each node
         self.known = trio.Event()  # set once the cluster has answered
@@ -293,6 +295,7 @@ class Discovery:
             self._masters = masters
             self._members = masters | {line.id for line in lines if line.master in masters}
         failed = {line.id for line in lines if "fail" in line.flags}
+        live = self._members - failed
         if not view.has_majority():
             failed |= {line.id for line in lines if line.is_failing and line.id not in answering}
         found: dict[str, UpstreamNode] = {}  # by ID
@@ -326,6 +329,7 @@ class Discovery:
         owning = set(owners)
         everyone = dict.fromkeys([*found.values(), *unlisted])
         dispatcher.slotless_nodes = [target for target in everyone if target not in owning]
+        self.live_nodes = [target for target in everyone if target.node_id in live]
         dispatcher.assign(owners)
         if not self.known.is_set():
             self.known.set()

@@ -11,6 +11,7 @@ class UpstreamNode:
     - ``is_lost``: the last connection attempt failed.
     - ``is_failed``: the cluster has flagged it FAIL, or would have with a majority of masters.
     - ``is_importing``: an ASK redirect named it, and it has not gained or lost a slot since.
+    - ``has_missed_probe``: the last probe got no answer, for whatever reason.
     - ``silent_since_ns``: since when it has not answered probes; 0 while it answers.
     - ``broken_ns``: when a connection to it last broke, or it lost its last slot.
     """
@@ -22,6 +23,7 @@ class UpstreamNode:
         "is_lost",
         "is_failed",
         "is_importing",
+        "has_missed_probe",
         "silent_since_ns",
         "broken_ns",
     )
@@ -33,6 +35,7 @@ class UpstreamNode:
         self.is_lost = False
         self.is_failed = False
         self.is_importing = False
+        self.has_missed_probe = False
         self.silent_since_ns = 0
         self.broken_ns = 0
 

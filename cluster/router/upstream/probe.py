@@ -39,7 +39,7 @@ class NotSentrio(Unreachable):
 
 
 class UpstreamProbe:
-    """Asks the node at one address, and keeps ``target.silent_since_ns`` up to date.
+    """Asks the node at one address, and records in ``target`` whether it answers.
 
     ``is_ours`` returns whether a node's view describes the router's cluster.
     """
@@ -180,12 +180,14 @@ class UpstreamProbe:
                 self.target.silent_since_ns = (
                     (self.target.silent_since_ns or began_ns) if is_silent else 0
                 )
+                self.target.has_missed_probe = not isinstance(error, WrongPassword)
                 if isinstance(error, WrongPassword):
                     raise LoginDenied(str(error)) from None
                 if is_silent or not was_open:
                     raise
             else:
                 self._is_open = True
+                self.target.has_missed_probe = False
                 self.target.silent_since_ns = 0
                 last = replies[-1]
                 self.is_script_busy = isinstance(last, ErrorReply) and last.code == "BUSY"
