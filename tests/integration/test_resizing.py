@@ -82,6 +82,7 @@ def count_masters(document: Any) -> tuple[int, int]:
 @pytest.mark.long
 def test_a_cluster_grows_and_shrinks(place: LocalCluster) -> None:
     place.start("--shards", "1")
+    secret = (place.folder / "secret.conf").read_text().split()[1]
     data = {f"key:{number}".encode(): os.urandom(2000) for number in range(2000)}
     with place.connect() as client, Incrementer(client):
         client.mset(data)
@@ -93,7 +94,7 @@ def test_a_cluster_grows_and_shrinks(place: LocalCluster) -> None:
             "--yes",
             "--tls",
             "-a",
-            "sesame",
+            secret,
             "--insecure",
         )
         # The nodes that will go become the masters.
@@ -104,7 +105,8 @@ def test_a_cluster_grows_and_shrinks(place: LocalCluster) -> None:
             "cluster", "add-node", str(place.port + 2), "--master-id", str(place.port), "--yes"
         )
         place.run("status", "--wait", "60")
-        place.run("cluster", "failover", place.url, str(place.port + 2), "--yes")
+        url = place.url.replace("sesame", secret)
+        place.run("cluster", "failover", url, str(place.port + 2), "--yes")
         assert count_masters(json.loads(place.run("up", "--shards", "1", "--json"))) == (1, 2)
         assert not (place.folder / str(place.port + 2)).exists()
     assert place.run("status", "--wait", "60").startswith("Healthy: 1 shard, 2,100 keys")
