@@ -62,6 +62,7 @@ class History:
         "second_offset",
         "backlog",
         "loaded",
+        "is_provisional",
         "lacks_data",
         "failures",
         "_former",
@@ -83,6 +84,8 @@ class History:
         self.backlog: Backlog | None = None
         # The position of the data that were loaded at start; None: no file has named one.
         self.loaded: Position | None = None
+        # This replica's data are still those of `loaded`, and no other server knows `id`.
+        self.is_provisional = False
         # This replica has none of its master's data: it has yet to get them, or has deleted them
         # for a full resync. Its promotion would lose everything.
         self.lacks_data = False
@@ -96,7 +99,10 @@ class History:
     @property
     def counted_id(self) -> bytes:
         """The replication ID to store in files, or b"" if the data has no valid offset."""
-        return b"" if self.backlog is None or self.lacks_data else self.id
+        if self.backlog is None or self.lacks_data:
+            return b""
+        # After another restart, a provisional ID would pass for a history that the master has lost.
+        return self.loaded.id if self.is_provisional and self.loaded is not None else self.id
 
     @property
     def offset(self) -> int:
@@ -168,6 +174,7 @@ class History:
     def _change_id(self, id: bytes) -> None:
         self._former = [self.id, *self._former][:MAX_FORMER_IDS]
         self.id = id
+        self.is_provisional = False
 
     def has_had(self, id: bytes) -> bool:
         """Return whether this server's data belong to that history, or recently did."""

@@ -206,6 +206,7 @@ class Replication(Component):
         history.join(history.id, offset)
         if self.is_replica:
             self.link.safeguard.protect(history.loaded)
+            self.history.is_provisional = True
             self.history.lacks_data = False
             self.history.failures = failures
 
