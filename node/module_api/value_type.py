@@ -92,7 +92,10 @@ class TypeMethods:
     def _restore(self, data: bytes, version: int, limits: Limits) -> ModuleValue:
         load = self._loaders.get(version)
         if load is None:
-            raise ValueError(f"Can't handle version {version} of module type '{self.name}'")
+            raise ValueError(
+                f"Can't handle version {version} of module type '{self.name}' (load a release of "
+                "the module that reads this version)"
+            )
         try:
             return self.wrap(load(data), limits)
         except Exception as error:  # clients can send anything, and parsers raise many things

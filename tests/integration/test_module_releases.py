@@ -11,6 +11,7 @@ from typing import Final
 import pytest
 
 from sentrio.node.client.errors import ErrorReply
+from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import SENTRIO, Cluster, wait_until
 from tests.wire import Client, Error
 
@@ -76,6 +77,67 @@ def test_a_value_never_moves_to_a_shard_that_cannot_read_it(tmp_path: Path, padd
         cluster.wait_until_whole()
         call("TILL.MOVE", "a", "b")
         assert [call("TILL.ADD", key, 0) for key in "ab"] == [9, 11]
+
+
+def test_a_slot_stays_while_a_node_of_its_target_cannot_read_its_values(tmp_path: Path) -> None:
+    path = tmp_path / "till.py"
+    path.write_text(SOURCE.format(version=2, padding=0))
+    with Cluster(shards=2, sentinels=0, directives={"loadmodule": path}) as cluster:
+        source, target = cluster.master_of("a"), cluster.master_of("b")
+        source.call("TILL.ADD", "a", 10)
+        path.write_text(SOURCE.format(version=1, padding=0))
+        cluster.replica_of("b").restart()
+
+        def is_refused() -> bool:
+            with Client(target) as client:
+                client("MULTI")
+                reply = client("TILL.ADD", "b", 0)
+                return isinstance(reply, Error) and b"cannot read" in reply.text
+
+        wait_until(is_refused, "the target to notice its replica's release")
+        slot = key_slot(b"a")
+        source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.id)
+        wait_until(
+            lambda: "or stop that replica" in str(target.call("CLUSTER", "GETSLOTMIGRATIONS")),
+            "the move to fail",
+        )
+
+        target.restart()
+        cluster.wait_until_whole()
+        words = ["--from", source.id, "--to", cluster.master_of("b").id, "--slots", "8000", "--yes"]
+        command = [*SENTRIO, "cluster", "reshard", source.endpoint, *words, "--json"]
+        report = json.loads(subprocess.run(command, capture_output=True, check=False).stdout)
+        assert "Load the same release of each module" in report["error"]
+        assert source.call("TILL.ADD", "a", 0) == 10
+
+
+def test_a_replica_that_returns_with_an_older_release_says_so_and_catches_up_later(
+    tmp_path: Path,
+) -> None:
+    path = tmp_path / "till.py"
+    path.write_text(SOURCE.format(version=2, padding=0))
+    directives = {"loadmodule": path, "appendonly": "yes"}
+    with Cluster(shards=1, sentinels=0, directives=directives) as cluster:
+        master, replica = cluster.master_of("a"), cluster.replica_of("a")
+        master.call("SET", "old", 1)
+        wait_until(lambda: replica.call("DBSIZE") == 1, "the first key")
+        replica.kill()
+        master.call("TILL.ADD", "a", 10)
+        path.write_text(SOURCE.format(version=1, padding=0))
+        replica.start()
+        wait_until(lambda: "'till-cash' (load a release" in replica.log, "the reason in the log")
+
+        # The replica's file must still name the master's history. With an ID of its own there, the
+        # replica would pass for the only copy of a master that has restarted, and replace it.
+        path.write_text(SOURCE.format(version=2, padding=0))
+        replica.restart()
+        wait_until(
+            lambda: replica.info("replication").get("master_link_status", "up") == "up",
+            "a sync or a promotion",
+        )
+        assert replica.call("ROLE")[0] == "slave"
+        assert master.call("TILL.ADD", "a", 0) == 10
+        assert replica.call("DBSIZE") == 2
 
 
 def test_clients_of_a_router_wait_until_a_replica_can_read_the_format(tmp_path: Path) -> None:

@@ -46,6 +46,7 @@ from sentrio.node.engine.session import (
 )
 from sentrio.node.keyspace.key_index import KeyIndex
 from sentrio.node.persistence.child import KIND_SLOTS, ChildExit
+from sentrio.node.persistence.dump import BAD_DATA
 from sentrio.node.protocol.resp import Error, encode_request
 from sentrio.node.protocol.slots import iterate_slots, key_slot
 from sentrio.node.replication.feed import UNLIMITED
@@ -65,6 +66,10 @@ EXIT_POLL_SECONDS: Final = 0.001
 FORK_DELAY_SECONDS: Final = 0.001
 # Bytes of changes that are queued at once for a target that has just got its snapshot.
 CHUNK_BYTES: Final = 1 << 20
+UNREADABLE_VALUE: Final = (
+    "The target cannot read a value, whose type its log names. Load the same release of each "
+    "module on all nodes, and move the slots again."
+)
 
 
 class Export:
@@ -415,6 +420,10 @@ class SlotMigration(TaskComponent, MigrationDriver):
         self._log.warning(f"Slot migration {move.title}: a command has failed: {text}")
         if text.startswith("OOM"):
             self._moves.fail(move, "Ran out of memory (OOM) during slot import")
+        elif error.text == BAD_DATA:
+            self._moves.fail(move, UNREADABLE_VALUE)
+        elif text.startswith("TRYAGAIN "):  # such as for a replica with another release of a module
+            self._moves.fail(move, text.removeprefix("TRYAGAIN "))
         else:
             self._moves.fail(
                 move,

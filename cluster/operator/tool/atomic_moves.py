@@ -49,6 +49,7 @@ CANCEL_TIMEOUT_SECONDS: Final = 5.0
 _OTHER_JOB: Final = ("already in progress", "already migrating")
 _REFUSALS: Final = ("NOAUTH", "WRONGPASS", "NOPERM", "ERR unknown")
 _NO_MEMORY: Final = "OOM"
+_UNREADABLE: Final = "The target cannot read a value"
 _NO_DATABASE: Final = "out of range"
 
 
@@ -295,7 +296,8 @@ class AtomicMover:
         )
         if any(refusal in text for refusal in _REFUSALS):
             return _AtomicMoveRefused(text)
-        return Failed(text) if job.was_cancelled or _NO_MEMORY in text else StaleTopology(text)
+        is_final = job.was_cancelled or _NO_MEMORY in text or _UNREADABLE in text
+        return Failed(text) if is_final else StaleTopology(text)
 
 
 async def await_jobs(
