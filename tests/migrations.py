@@ -7,22 +7,34 @@ import subprocess
 import tempfile
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from sentrio.node.client.info import count_keys
 from sentrio.testing import ServerProcess, scale_timeout, wait_until
 from sentrio.testing.programs import SENTRIO
-from tests.wire import Reply, log_in
+from tests.wire import Client, log_in
 
 LIMIT: Final = 90.0
 READERS: Final = {
-    b"string": [b"GET"],
-    b"list": [b"LRANGE", b"0", b"-1"],
-    b"set": [b"SMEMBERS"],
-    b"hash": [b"HGETALL"],
-    b"zset": [b"ZRANGE", b"0", b"-1", b"WITHSCORES"],
-    b"stream": [b"XRANGE", b"-", b"+"],
+    b"string": "GET KEY",
+    b"list": "LRANGE KEY 0 -1",
+    b"set": "SMEMBERS KEY",
+    b"hash": "HGETALL KEY",
+    b"zset": "ZRANGE KEY 0 -1 WITHSCORES",
+    b"stream": "XINFO STREAM KEY FULL COUNT 0",
+    b"ReJSON-RL": "JSON.GET KEY",
 }
+MAX_FIELD_DEADLINE_MS: Final = (1 << 46) - 1  # Only Valkey accepts later ones.
+QUICK_SYNC: Final = ("--repl-diskless-sync-delay", "0", "--save", "")
+IN_SYNC: Final = "Type `cutover`"
+
+
+class Contents(NamedTuple):
+    """A key. The value of a hash maps each field to its text and its deadline."""
+
+    kind: bytes
+    deadline: int
+    value: Any
 
 
 class Migration:
@@ -83,9 +95,9 @@ class Migration:
         return document
 
 
-def read_data(masters: Iterable[ServerProcess]) -> dict[tuple[int, bytes], object]:
-    """Return the type, deadline and value of every key, by database and name."""
-    data: dict[tuple[int, bytes], object] = {}
+def read_data(masters: Iterable[ServerProcess]) -> dict[tuple[int, bytes], Contents]:
+    """Return every key, by database and name."""
+    data: dict[tuple[int, bytes], Contents] = {}
     for master in masters:
         with log_in(master) as client:
             for database in count_keys(master.info("keyspace")):
@@ -93,16 +105,63 @@ def read_data(masters: Iterable[ServerProcess]) -> dict[tuple[int, bytes], objec
                 keys: Any = client("KEYS", "*")
                 kinds: Any = client.pipeline([[b"TYPE", key] for key in keys])
                 for key, kind in zip(keys, kinds, strict=True):
-                    name, *words = READERS[kind.text]
-                    deadline, value = client.pipeline([[b"PEXPIRETIME", key], [name, key, *words]])
-                    data[database, key] = kind.text, deadline, _normalize(kind.text, value)
+                    if contents := _read_key(client, key, kind.text):
+                        data[database, key] = contents
     return data
 
 
-def _normalize(kind: bytes, value: Reply) -> object:
-    items: Any = value
+def drop_expired(
+    data: dict[tuple[int, bytes], Contents], now_ms: float
+) -> dict[tuple[int, bytes], Contents]:
+    """Return what is left of the result of :func:`read_data` at a later Unix time."""
+    left = {}
+    for name, (kind, deadline, value) in data.items():
+        if kind == b"hash":
+            value = {field: pair for field, pair in value.items() if not 0 <= pair[1] <= now_ms}
+        if value != {} and not 0 <= deadline <= now_ms:
+            left[name] = Contents(kind, deadline, value)
+    return left
+
+
+def _read_key(client: Client, key: bytes, kind: bytes) -> Contents | None:
+    """Return None if the key has expired meanwhile."""
+    if kind == b"none":
+        return None
+    value: Any = client(*(key if word == "KEY" else word for word in READERS[kind].split()))
     if kind == b"hash":
-        return dict(zip(items[::2], items[1::2], strict=True))
-    if kind == b"zset":
-        return items[::2], [float(score) for score in items[1::2]]
-    return set(items) if kind == b"set" else value
+        fields = value[::2]
+        reply = client("HPEXPIRETIME", key, "FIELDS", len(fields), *fields)
+        deadlines: Any = reply if isinstance(reply, list) else [-1] * len(fields)
+        deadlines = [min(deadline, MAX_FIELD_DEADLINE_MS) for deadline in deadlines]
+        triples = zip(fields, value[1::2], deadlines, strict=True)
+        value = {field: (text, deadline) for field, text, deadline in triples if deadline != -2}
+    elif kind == b"zset":
+        value = value[::2], [float(score) for score in value[1::2]]
+    elif kind == b"set":
+        value = set(value)
+    elif kind == b"ReJSON-RL" and value:
+        value = [json.loads(value)]
+    elif kind == b"stream" and isinstance(value, list):
+        value = _describe_stream(value)
+    deadline: Any = client("PEXPIRETIME", key)
+    return None if deadline == -2 else Contents(kind, deadline, value)
+
+
+def _describe_stream(reply: list[Any]) -> object:
+    """Return the entries and groups in the reply to XINFO STREAM FULL.
+
+    Idle consumers and counts of deliveries are left out: a source does not replicate all of them.
+    """
+
+    def pair(words: list[Any]) -> dict[bytes, Any]:
+        return dict(zip(words[::2], words[1::2], strict=True))
+
+    stream = pair(reply)
+    groups = {
+        group[b"name"]: (
+            group[b"last-delivered-id"],
+            [(entry, consumer) for entry, consumer, *_ in group[b"pending"]],
+        )
+        for group in map(pair, stream[b"groups"])
+    }
+    return stream[b"entries"], stream[b"last-generated-id"], groups

@@ -31,14 +31,12 @@ from tests.conftest import (
     require_oracle_sentinel,
     require_valkey,
 )
-from tests.migrations import LIMIT, Migration, read_data
+from tests.migrations import IN_SYNC, LIMIT, QUICK_SYNC, Migration, read_data
 from tests.replicas import Traffic, stopped
 from tests.servers import node_command
 from tests.suites import long
 from tests.wire import Argument, Client, Closed, log_in
 
-QUICK_SYNC: Final = ("--repl-diskless-sync-delay", "0", "--save", "")
-IN_SYNC: Final = "Type `cutover`"
 LIBRARY: Final = "#!lua name={0}\nredis.register_function('{0}', function() return {1} end)"
 
 
@@ -148,6 +146,7 @@ def test_random_writes_arrive_exactly(
                 ("SADD", "right", 2, 3),
                 ("SUNIONSTORE", "both", "left", "right"),
                 ("SORT", "both", "STORE", "sorted"),
+                ("PFMERGE", "visitors"),
                 ("RENAME", "left", "renamed"),
                 ("COPY", "right", "copied", "DB", 5),
                 ("MOVE", "right", 6),
@@ -198,14 +197,57 @@ def test_what_expires_on_the_target_before_its_extension_arrives_is_kept(
         assert read_data(target.nodes) == read_data([source])
 
 
-def test_a_large_key_is_not_read_again_for_each_change(
+def test_lists_between_which_jobs_move_are_not_read_again(
     source: ServerProcess, target: Cluster, tmp_path: Path
 ) -> None:
-    source.call("RPUSH", "queue", *(f"{number:0200}" for number in range(10_000)))
+    source.call("RPUSH", "done", *range(1000))
     with Migration(tmp_path, source.endpoint, target[0].endpoint) as migration:
         migration.expect(IN_SYNC)
-        send(source, ("RPUSH", "queue", "job"), ("LMOVE", "queue", "working", "LEFT", "RIGHT"))
-        assert migration.finish("finish")["refetched"] == 1  # the list `working`
+        for number in range(10):
+            send(
+                source,
+                ("LPUSH", "queue", f"first:{number}", f"second:{number}"),
+                ("BRPOPLPUSH", "queue", "working", 0),
+                ("LMOVE", "working", "queue", "left", "left"),
+                ("LMOVE", "queue", "working", "RIGHT", "RIGHT"),
+                ("RPOPLPUSH", "working", "done"),
+                ("LMOVE", "queue", "done", "LEFT", "RIGHT"),  # Now only `done` exists.
+                ("RPOPLPUSH", "done", "done"),
+                ("SET", "round", number),
+            )
+            await_key(target, "round", str(number))
+        assert migration.finish("finish")["refetched"] == 0
+    assert read_data(target.nodes) == read_data([source])
+
+
+class Juggler(Background):
+    """Moves elements back and forth between the lists `left` and `right`."""
+
+    def __init__(self, server: ServerProcess) -> None:
+        super().__init__()
+        self._server = server
+
+    def run(self) -> None:
+        with log_in(self._server) as client:
+            while not self.stopping.wait(0.02):
+                client("RPOPLPUSH", "left", "right")
+                client("RPOPLPUSH", "right", "left")
+
+
+@pytest.mark.long
+def test_lists_that_exchange_elements_do_not_make_each_other_stale_for_ever(
+    source: ServerProcess, target: Cluster, tmp_path: Path
+) -> None:
+    for key in ("left", "right"):
+        source.call("RPUSH", key, *(f"{key}:{number}" for number in range(20_000)))
+    with Migration(tmp_path, source.endpoint, target[0].endpoint) as migration:
+        migration.expect(IN_SYNC)
+        with Juggler(source):
+            source.call("SORT", "left", "ALPHA", "STORE", "left")
+            for number in range(20):
+                source.call("SET", "round", number)
+                await_key(target, "round", str(number))
+        assert migration.finish("finish")["refetched"] < 10
     assert read_data(target.nodes) == read_data([source])
 
 
@@ -574,16 +616,26 @@ def test_verification_repairs_a_key_that_differs(
     assert read_data(target.nodes) == read_data([source])
 
 
-def test_each_side_has_its_own_tls_and_login(tmp_path: Path) -> None:
+def test_the_target_may_be_a_router_with_its_own_tls_and_the_password_of_applications(
+    tmp_path: Path,
+) -> None:
+    """The URL is like the one that `sentrio deploy` prints."""
     with (
         Server(password="old", tls=True) as source,
         Cluster(shards=2, replicas=0, sentinels=0, password="new", tls=True) as target,
     ):
-        source.nodes[0].call("SET", "key", "value")
-        urls = source.url, target.access.make_url(target[0].port)
-        with Migration(tmp_path, *urls, "--cutover", "--switch-command", "true") as migration:
-            assert migration.finish()["keys"] == 1
-        assert target.master_of("key").call("GET", "key") == "value"
+        for node in target.nodes:
+            node.call("CONFIG", "SET", "protected-control", "yes")
+        old = source.nodes[0]
+        old.call("MSET", "a", 1, "b", 2)
+        old.call("FUNCTION", "LOAD", LIBRARY.format("one", 1))
+        with Migration(tmp_path, source.url, target.url) as migration:
+            migration.expect(IN_SYNC)
+            with target.router.killed():
+                old.call("INCR", "a")
+                migration.finish("cutover\ndone")
+        assert target.router.call("MGET", "a", "b") == ["2", "2"]
+        assert target.router.call("FCALL", "one", 0) == 1
 
 
 def test_what_cannot_be_carried_over_is_reported_before_any_write(

@@ -7,6 +7,7 @@ of `restore`, and then applies the feeds.
 
 The target is no replica. It has other shards, expires keys by its own clock, and may fail over.
 So a command is *replayed* there only if it has one key, and is never sent twice (:mod:`.changes`).
+A move between two lists is replayed as a pop, and a push of the element that the pop has returned.
 Whenever replaying is impossible or its outcome is uncertain, the key becomes *stale*, and is
 *fetched*: read from the source by DUMP, and written whole, which is safe to repeat. A fetch also
 returns the source's offset, up to which the key's commands are then skipped.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Final, NamedTuple, TypeAlias
 
 from sentrio.cluster.operator.deployment.errors import Failed
@@ -17,6 +18,8 @@ IGNORED: Final = frozenset(
     b"MULTI EXEC PING REPLCONF PUBLISH SPUBLISH SCRIPT CLUSTER FUNCTION MODULE".split()
 )
 FIELD_EXPIRY: Final = frozenset(b"HPEXPIREAT HPERSIST HSETEX HGETEX".split())
+LIST_REMOVALS: Final = frozenset(b"LPOP RPOP LREM LTRIM".split())
+NO_DEADLINE: Final = -1
 NO_SUCH_KEY: Final = -2  # also "no such field"
 EXPIRY_MARGIN_MS: Final = 1000
 """A key that expires this soon may have expired on the target while its command ran."""
@@ -26,12 +29,29 @@ class CopyAgain(Failed):
     """The target cannot be brought up to date key by key. The text gives the reason."""
 
 
+@dataclass(slots=True)
+class Move:
+    """An element that moves between two lists. The replication stream does not name the element.
+
+    The target's reply to the pop from ``origin`` supplies ``element`` for the push.
+    """
+
+    origin: Name
+    element: bytes | None = None
+
+
 class Change(NamedTuple):
-    """A change of one key. Without a ``command`` to replay, the key has to be fetched."""
+    """A change of one key. Without a ``command`` to replay, the key has to be fetched.
+
+    ``pops`` is the move that the command begins. ``pushes`` is the move that the command ends, and
+    whose element is the command's missing last argument.
+    """
 
     database: int
     key: bytes
     command: list[bytes] | None = None
+    pops: Move | None = None
+    pushes: Move | None = None
 
 
 def split_command(
@@ -45,7 +65,7 @@ def split_command(
     >>> [change.command for change in split_command(0, [b"DEL", b"a", b"b"], frozenset())]
     [[b'UNLINK', b'a'], [b'UNLINK', b'b']]
     >>> split_command(0, b"XTRIM s MINID = 5-0 acked".split(), frozenset([b"XTRIM"]))
-    [Change(database=0, key=b's', command=None)]
+    [Change(database=0, key=b's', command=None, pops=None, pushes=None)]
     """
     name = argv[0]
     if name in IGNORED or name.startswith((b"FT.", b"_FT.")):
@@ -62,6 +82,8 @@ def split_command(
         return [Change(int(numbers[-1]) if numbers else database, argv[2])]
     if name in (b"LMOVE", b"RPOPLPUSH", b"SMOVE"):
         return _split_move(database, argv)
+    if name == b"PFMERGE":  # COMMAND GETKEYSANDFLAGS fails for it if it has only one key.
+        return [Change(database, argv[1])]
     if name == b"XGROUP":
         return [Change(database, argv[2], argv)]
     if name in (b"XADD", b"XTRIM") and _trims_by_references(argv[2:]):
@@ -84,9 +106,14 @@ def _split_move(database: int, argv: list[bytes]) -> list[Change]:
             Change(database, origin, [b"SREM", origin, argv[3]]),
             Change(database, destination, [b"SADD", destination, argv[3]]),
         ]
-    pop = b"LPOP" if name == b"LMOVE" and argv[3].upper() == b"LEFT" else b"RPOP"
-    # The stream does not say which element has moved.
-    return [Change(database, origin, [pop, origin]), Change(database, destination)]
+    if origin == destination:
+        return [Change(database, origin, argv)]
+    ends = [word.upper() for word in argv[3:]] or [b"RIGHT", b"LEFT"]
+    move = Move((database, origin))
+    return [
+        Change(database, origin, [ends[0][:1] + b"POP", origin], pops=move),
+        Change(database, destination, [ends[1][:1] + b"PUSH", destination], pushes=move),
+    ]
 
 
 def list_written_keys(database: int, argv: list[bytes], keys: Reply) -> list[Change]:

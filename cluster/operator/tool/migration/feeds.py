@@ -86,6 +86,7 @@ class Feed(ABC):
     applied     the position up to which the target has them
     fetched     the position of each key that was fetched ahead of ``applied``
     forgotten   up to this position ``fetched`` is incomplete, so no command can be replayed
+    linked      those keys of ``fetched`` that were fetched for lack of a moved element
     horizon     the highest position that any fetch has seen
     watched     keys that are being compared. A key that changes is removed
     """
@@ -96,6 +97,7 @@ class Feed(ABC):
         self.master = self.candidate = master
         self.taken = self.applied = self.forgotten = self.horizon = 0
         self.fetched: dict[Name, int] = {}
+        self.linked: set[Name] = set()
         self.watched: set[Name] = set()
         self.queue = DiskQueue(folder)
         self.has_data = trio.Event()
@@ -121,6 +123,7 @@ class Feed(ABC):
         self.fetched = {name: at for name, at in self.fetched.items() if at > self.applied}
         if len(self.fetched) > MAX_FETCHED_KEYS:
             self.fetched, self.forgotten = {}, self.horizon
+        self.linked &= self.fetched.keys()
 
     def _append(self, data: bytes) -> None:
         self.queue.append(data)

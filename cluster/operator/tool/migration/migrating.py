@@ -283,8 +283,8 @@ class _Migration:
         with trio.move_on_after(seconds) as limit:
             await pause.begin(seconds)
             await self._drain(mirror)
-            await pause.hold()
-            await pause.check()
+            await mirror.retry(pause.hold)
+            await mirror.retry(pause.check)
         if limit.cancelled_caught:
             raise PauseBroken(f"The target did not catch up within {seconds:g} s (--max-pause)")
 

@@ -18,7 +18,12 @@ from sentrio.cluster.operator.tool.backup.preflight import check_target
 from sentrio.cluster.operator.tool.backup.servers import Master
 from sentrio.cluster.operator.tool.backup.verification import TYPES, Contents, RdbFile
 from sentrio.cluster.operator.tool.migration.changes import FIELD_EXPIRY, CopyAgain, Name
-from sentrio.cluster.operator.tool.migration.feeds import Feed, NotificationFeed, ReplicationFeed
+from sentrio.cluster.operator.tool.migration.feeds import (
+    ROUND_BYTES,
+    Feed,
+    NotificationFeed,
+    ReplicationFeed,
+)
 from sentrio.cluster.operator.tool.migration.report import check_types
 from sentrio.cluster.operator.tool.migration.source import (
     FETCH_KEYS,
@@ -160,8 +165,9 @@ class Mirror:
 
     async def scan(self, feed: Feed) -> AsyncGenerator[tuple[int, list[bytes]], None]:
         """Yield a shard's keys, some at a time and with their database."""
-        address = feed.master.address
-        info = parse_info(await self.source.pool.call(address, "INFO", "keyspace"))
+        pool = self.source.pool
+        reply = await self.retry(lambda: pool.call(feed.master.address, "INFO", "keyspace"))
+        info = parse_info(reply)
         for database in count_keys(info):
             cursor = b""
             while cursor != b"0":
@@ -270,8 +276,10 @@ class Mirror:
 
     async def _apply(self, feed: Feed) -> None:
         """Apply the next part of a feed."""
+        spooled = feed.queue.size
         stale: set[Name] = set()
         replays = []
+        is_spreading = False
         for position, change in await self.retry(feed.take):
             name = change.database, change.key
             if not feed.master.slots >> key_slot(change.key) & 1:
@@ -281,22 +289,32 @@ class Mirror:
                 continue
             if change.command is None or position <= feed.forgotten:
                 stale.add(name)
+            elif change.pushes and position <= feed.fetched.get(change.pushes.origin, 0):
+                is_spreading |= change.pushes.origin in feed.linked
+                feed.linked.add(name)
+                stale.add(name)
             else:
                 replays.append(change)
                 self.target.fields_expire |= change.command[0] in FIELD_EXPIRY
         if replays:
-            stale |= await self.target.replay(replays)
+            stale |= await self.target.replay(
+                replays, lambda: feed.queue.size > spooled + ROUND_BYTES
+            )
             self.replayed += len(replays)
-        await self._refetch(feed, stale)
+        # Lists that pass elements back and forth would make each other stale without end, unless
+        # they are fetched at the same offset.
+        together = set(feed.linked) if is_spreading else set()
+        await self._refetch(feed, stale - together)
+        await self._refetch(feed, together, len(together))
         feed.advance()
 
-    async def _refetch(self, feed: Feed, names: set[Name]) -> None:
+    async def _refetch(self, feed: Feed, names: set[Name], at_once: int = FETCH_KEYS) -> None:
         by_database: dict[int, list[bytes]] = {}
         for database, key in names:
             by_database.setdefault(database, []).append(key)
         for database, keys in by_database.items():
-            for at in range(0, len(keys), FETCH_KEYS):
-                fetched = await self.fetch(feed, database, keys[at : at + FETCH_KEYS])
+            for at in range(0, len(keys), at_once):
+                fetched = await self.fetch(feed, database, keys[at : at + at_once])
                 await self.target.replace(
                     [each.record for each in fetched if each.record],
                     [(database, each.key) for each in fetched if not each.record],

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final
 
 import trio
 
@@ -14,7 +16,15 @@ from sentrio.cluster.operator.tool.backup.loader import Loader
 from sentrio.cluster.operator.tool.backup.servers import Master, Servers
 from sentrio.cluster.operator.tool.backup.verification import TYPES
 from sentrio.cluster.operator.tool.libraries import read_libraries
-from sentrio.cluster.operator.tool.migration.changes import Change, Name, is_absolute, is_exact
+from sentrio.cluster.operator.tool.migration.changes import (
+    LIST_REMOVALS,
+    NO_DEADLINE,
+    NO_SUCH_KEY,
+    Change,
+    Name,
+    is_absolute,
+    is_exact,
+)
 from sentrio.cluster.operator.tool.migration.ledger import LIBRARIES, Ledger
 from sentrio.cluster.operator.tool.migration.source import DUMP_TIMEOUT_SECONDS, decode
 from sentrio.node.client.address import Address
@@ -23,6 +33,10 @@ from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.protocol.slots import ALL_SLOTS, key_slot
 from sentrio.node.rdb.reader import Record
+
+MAX_REMEMBERED_DEADLINES: Final = 100_000
+MIN_ROUND_TRIPS: Final = 8
+"""How many round trips a replay may always spend on elements that move from list to list."""
 
 
 class Target:
@@ -49,6 +63,9 @@ class Target:
         self._lock = trio.Lock()  # The loader and the ledger serve one task at a time.
         self._evicted: dict[str, int] = {}  # the last count of each master, by run ID
         self._evictions: int | None = None  # since this copy has begun
+        # The last deadlines of keys that the source may have deleted or emptied. Until such a
+        # deadline, the key's absence from the target does not mean that it has expired there.
+        self._deadlines: OrderedDict[Name, int] = OrderedDict()
         self._display = display
 
     async def survey(self) -> list[Master]:
@@ -96,6 +113,7 @@ class Target:
 
         Raises Refused if others remain and must not be overwritten.
         """
+        self._deadlines.clear()
         for names in self.ledger.read():
             await self._unlink(names)
         if keys := sum(master.keys for master in await self.survey()):
@@ -107,75 +125,110 @@ class Target:
         self.ledger.append(batch.database, batch.names)
         await self._send(batch, meter)
 
-    async def replace(self, records: list[Record], deleted: Iterable[Name]) -> None:
+    async def replace(self, records: list[Record], deleted: Sequence[Name]) -> None:
         """Write whole keys, and delete others if the migration has written them."""
         self.ledger.add([(record.db, record.key) for record in records])
+        for record in records:
+            self._deadlines.pop((record.db, record.key), None)
         for batch in [*self._builder.add(records), *self._builder.finish()]:
             await self._send(batch, None)
         await self._unlink([name for name in deleted if self.ledger.has(name)])
+        for name in deleted:
+            self._remember(name, NO_DEADLINE)
 
-    async def replay(self, changes: Sequence[Change]) -> set[Name]:
-        """Send each change's command once. Return the keys on which that may have gone wrong."""
-        commands: dict[Name, list[list[bytes]]] = {}
+    async def replay(self, changes: Sequence[Change], is_behind: Callable[[], bool]) -> set[Name]:
+        """Send each change's command at most once. Return the keys that have to be fetched.
+
+        The push of a moved element, and its key's later commands, wait for the reply to the pop.
+        They are given up if that takes many round trips and the migration ``is_behind``.
+        """
+        waiting: dict[Name, deque[Change]] = {}
         new: set[Name] = set()
-        for database, key, command in changes:
-            assert command is not None
-            name = database, key
-            if name not in commands and not self.ledger.has(name):
-                if command[0] == b"UNLINK":
+        for change in changes:
+            assert change.command is not None
+            name = change.database, change.key
+            if name not in waiting and not self.ledger.has(name):
+                if change.command[0] == b"UNLINK":
                     continue  # DEL names keys that the source did not have, too.
                 new.add(name)
-            commands.setdefault(name, []).append(command)
+            waiting.setdefault(name, deque()).append(change)
         self.ledger.add(new)
+        stale: set[Name] = set()
+        round_trips = 0
+        while round_trips < MIN_ROUND_TRIPS or not is_behind():
+            ready = {name: taken for name, rest in waiting.items() if (taken := _take_ready(rest))}
+            if not ready:
+                break
+            stale |= await self._replay_ready(ready, new)
+            new -= ready.keys()
+            waiting = {name: rest for name, rest in waiting.items() if rest and name not in stale}
+            round_trips += 1
+        return stale | waiting.keys()
+
+    async def _replay_ready(self, ready: dict[Name, list[Change]], new: set[Name]) -> set[Name]:
+        """Replay changes in one round trip. The source has just created the keys in ``new``."""
         stale: set[Name] = set()
 
         async def send(share: tuple[tuple[Address, int], list[Name]]) -> None:
             (address, database), names = share
-            work = [(name, commands[name], name in new) for name in names]
+            work = [
+                (change, name in new and not index)
+                for name in names
+                for index, change in enumerate(ready[name])
+            ]
             try:
                 stale.update(await self._replay_at(address, database, work))
             except Unreachable:
                 stale.update(names)
 
-        async def send_all() -> None:
-            await gather(send, self._group(commands).items())
-
         async with self._lock:
-            await self._loader.run(send_all)
+            await self._loader.run(lambda: gather(send, self._group(ready).items()))
         return stale
 
     async def _replay_at(
-        self, address: Address, database: int, work: list[tuple[Name, list[list[bytes]], bool]]
+        self, address: Address, database: int, work: list[tuple[Change, bool]]
     ) -> set[Name]:
-        """Replay the commands of keys, each with whether the source has just created it."""
+        """Replay changes, each with whether it creates a key that the migration has never had."""
         requests: list[list[bytes]] = []
-        checks: list[tuple[Name, list[bytes], bool]] = []
-        for name, commands, is_new in work:
-            for index, command in enumerate(commands):
+        for change, creates in work:
+            assert change.command is not None
+            if not is_absolute(change.command):
                 # Under a new key's name, the target may have a key of its own.
-                creates = is_new and not index
-                if not is_absolute(command):
-                    requests.append([b"UNLINK" if creates else b"PEXPIRETIME", name[1]])
-                requests.append(command)
-                checks.append((name, command, creates))
+                requests.append([b"UNLINK" if creates else b"PEXPIRETIME", change.key])
+            requests.append(change.command)
         requests.append([b"TIME"])
         wire = b"".join(map(encode_request, requests))
         *replies, time = await self._loader.exchange(address, database, wire, len(requests))
         if isinstance(time, ErrorReply):
-            return {name for name, _, _ in work}
+            return {(database, change.key) for change, _ in work}
         now = int(time[0]) * 1000 + int(time[1]) // 1000
         remaining = iter(replies)
         stale = set()
-        for name, command, creates in checks:
+        for (_, key, command, pops, _), creates in work:
+            assert command is not None
+            name = database, key
             first = next(remaining)
             reply = first if is_absolute(command) else next(remaining)
+            remembered = self._deadlines.pop(name, NO_SUCH_KEY)
+            deadline = remembered if first == NO_SUCH_KEY else first
             if creates or is_absolute(command):
                 is_good = not isinstance(first, ErrorReply) and not isinstance(reply, ErrorReply)
             else:
-                is_good = is_exact(command, first, reply, now, self.fields_expire)
-            if not is_good:
+                is_good = is_exact(command, deadline, reply, now, self.fields_expire)
+            if not is_good or name in stale:
                 stale.add(name)
+            elif command[0] == b"UNLINK":
+                self._remember(name, NO_DEADLINE)
+            elif command[0] in LIST_REMOVALS:
+                self._remember(name, deadline)
+                if pops:
+                    pops.element = reply
         return stale
+
+    def _remember(self, name: Name, deadline: int) -> None:
+        self._deadlines[name] = deadline
+        if len(self._deadlines) > MAX_REMEMBERED_DEADLINES:
+            self._deadlines.popitem(last=False)
 
     async def read(self, database: int, keys: Sequence[bytes]) -> dict[bytes, Record | None]:
         """Return keys with their values and deadlines."""
@@ -248,3 +301,17 @@ class Target:
         self.fields_expire |= batch.has_expiring_elements
         async with self._lock:
             await self._loader.send(batch, meter)
+
+
+def _take_ready(changes: deque[Change]) -> list[Change]:
+    """Remove and return a key's changes up to the first push whose element is not known yet."""
+    ready = []
+    while changes:
+        change = changes[0]
+        if change.pushes:
+            if change.pushes.element is None:
+                break
+            assert change.command is not None
+            change.command.append(change.pushes.element)
+        ready.append(changes.popleft())
+    return ready
