@@ -266,11 +266,6 @@ def deploy(context: click.Context, /, **options: Any) -> None:
     def work() -> int:
         plan, hosts = make_plan(request)
         check_address(plan)
-        if request.modules and plan.image:
-            raise click.UsageError(
-                "--module needs systemd units. With --compose, put the module into the image, and "
-                "add `loadmodule` to the config files."
-            )
         display = Display(yes=request.yes, dry_run=request.dry_run)
         if request.connects:
             run_command(partial(roll_out, request, plan, display), display)

@@ -10,6 +10,7 @@ from sentrio.cluster.operator.deploy.plan import MIB, DeploymentPlan
 from sentrio.cluster.operator.deploy.services import (
     ARCHIVER_ENVIRONMENT,
     FORM_ENVIRONMENT,
+    RELEASES,
     ROUTER_FOLDER,
     TLS_FOLDER,
     Service,
@@ -63,6 +64,9 @@ def _describe(plan: DeploymentPlan, service: Service) -> Iterator[str]:
         yield f"  - {service.archive}:{service.archive}"
     if service.config and not service.config_path.startswith(service.folder):
         yield f"  - {service.config_path}:{service.config_path}"
+    if service.kind in ("node", "router"):
+        # For the modules. The link is resolved when the container starts.
+        yield f"  - {RELEASES}/current:{RELEASES}/current:ro"
     if plan.tls:
         # The folder and not its files, so that renewed ones appear.
         yield f"  - {TLS_FOLDER}:{TLS_FOLDER}:ro"

@@ -20,11 +20,12 @@ from sentrio.cluster.operator.deploy.services import (
     DATA_FOLDER,
     FOLLOW_LINE,
     FORM_ENVIRONMENT,
+    RELEASES,
     TLS_FOLDER,
     Service,
     list_tls_options,
 )
-from sentrio.cluster.operator.deploy.systemd import RELEASES, TARGET, name_unit
+from sentrio.cluster.operator.deploy.systemd import TARGET, name_unit
 
 HEALTH_TIMEOUT_SECONDS: Final = 600
 ROUTER_TIMEOUT_SECONDS: Final = 60
@@ -87,6 +88,10 @@ done
 [ "$mode" != rollback ] || [ -z "$source" ] || fail "--rollback takes no SOURCE."
 cd "$(dirname "$0")"
 
+# An installation goes on after its ssh has been interrupted, and so may overlap with the next one.
+exec 9>/run/sentrio-install.lock
+flock --nonblock 9 || { echo "Waiting for another installation on @name to end" && flock 9; }
+
 ip -o address | grep -qF " @ip/" ||
     fail "This folder is for @ip, which is not an address of this host."
 memory=$(awk '$1 == "MemTotal:" { print int($2 / 1024) }' /proc/meminfo)
@@ -121,10 +126,7 @@ build() {
         "$1/bin/pip" install -q --no-index --find-links "$source" 'sentrio[search]'
     else
         "$1/bin/pip" install -q "${source}[search]"
-    fi && "$1/bin/sentrio" --version || return
-    [ -d modules ] || return 0
-    cp -R modules "$1" && chmod -R a+rX "$1/modules" &&
-        ls modules | sed 's|^|loadmodule @releases/current/modules/|' >"$1/modules.conf"
+    fi && "$1/bin/sentrio" --version
 }
 
 # Run a command of a release against the cluster: operate RELEASE WORD...
@@ -134,12 +136,7 @@ operate() (
     SENTRIO_URL="@nodes" exec "$program" "$@@" @tls_options
 )
 
-choose() {
-    # CONFIG REWRITE has listed the modules of the former release, which the new one may lack.
-    for path in @configs; do
-        [ ! -e "$path" ] || sed -i '\|^loadmodule "*@releases/current/|d' "$path"
-    done
-    ln -sfn "$1" @releases/current
+activate() {
     ln -sf @releases/current/bin/sentrio /usr/local/bin/sentrio
 }
 
@@ -188,7 +185,7 @@ compose() {
     docker compose --file @config/compose.yml "$@@"
 }
 
-# Build $source as a release, whose folder only stands for its image: build RELEASE
+# Build $source as a release, whose program is an image and not in its folder: build RELEASE
 build() {
     wheels=
     ! ls "$source"/dist/*.whl >/dev/null 2>&1 || wheels=dist
@@ -204,15 +201,17 @@ operate() {
         "$image" sentrio "$@@" @tls_options
 }
 
-choose() {
+activate() {
     docker tag "sentrio-release:${1##*/}" @image
-    ln -sfn "$1" @releases/current
 }
 
+# Before an upgrade, no container is replaced, since the host still has its masters.
 start() {
     put root 644 compose.yml @config/compose.yml
     if [ "$mode" = prepare ]; then
         compose up --detach --no-recreate @server_names
+    elif [ "${1-}" = before_upgrade ]; then
+        compose up --detach --no-recreate
     else
         compose up --detach
     fi
@@ -224,10 +223,11 @@ is_running() {
     done
 }
 
-# A container cannot hand over its sockets, so the address moves to another host first.
+# A container cannot hand over its sockets, so the address moves to another host first. Two releases
+# that differ only in their modules have the same image, for which Compose would replace nothing.
 restart() {
     systemctl stop @address_unit 2>/dev/null || true
-    compose up --detach
+    compose up --detach --force-recreate
 }
 
 restart_router() {
@@ -238,6 +238,23 @@ logs="docker compose -p sentrio logs"
 owner=@owner
 """
 BUILD: Final = r"""
+# Make the modules a part of a release: add_modules RELEASE
+add_modules() {
+    [ -d modules ] || return 0
+    cp -R modules "$1" && chmod -R a+rX "$1/modules" &&
+        ls modules | sed 's|^|loadmodule @releases/current/modules/|' >"$1/modules.conf"
+}
+
+# Let the servers run a release from their next start on: choose RELEASE
+choose() {
+    # CONFIG REWRITE has listed the modules of the former release, which the new one may lack.
+    for path in @configs; do
+        [ ! -e "$path" ] || sed -i '\|^loadmodule "*@releases/current/|d' "$path"
+    done
+    activate "$1"
+    ln -sfn "$1" @releases/current
+}
+
 # Each release has a folder of its own, so that running servers never see their code change. It is
 # named after its source and modules, so that installing the same ones again restarts nothing.
 current=$(readlink @releases/current || true)
@@ -250,7 +267,7 @@ elif [ -n "$source" ]; then
     release=@releases/$(echo "$digest" | sha256sum | cut -c 1-12)
     if [ ! -e "$release/complete" ]; then
         echo "Installing $source into $release"
-        if ! build "$release"; then
+        if ! { build "$release" && add_modules "$release"; }; then
             rm -rf "$release"
             fail "$source cannot be installed. Nothing was changed."
         fi
@@ -327,7 +344,7 @@ hand_over() {
 
 if [ "$release" != "$current" ]; then
     if [ "$mode" != rollback ] && [ ! -e $unfinished ]; then
-        start
+        start before_upgrade
         operate "$release" status --wait "$wait" >/dev/null ||
             fail "The cluster is not healthy: see sentrio status. This host was not upgraded."
         ln -sfn "$current" @releases/previous

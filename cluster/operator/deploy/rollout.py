@@ -41,6 +41,8 @@ from sentrio.node.system.network import SystemNetwork
 
 REMOTE_FOLDER: Final = "sentrio-install"
 """The copy of a host's folder, in the home directory of the user that ssh logs in as."""
+SSH: Final = ("ssh", "-o", "ServerAliveInterval=15")
+"""Without the option, ssh would wait for hours for a host that dies during a step."""
 REPLY_TIMEOUT_SECONDS: Final = 5.0
 START_TIMEOUT_SECONDS: Final = 120.0
 
@@ -215,7 +217,7 @@ class Rollout:
         """Run a shell command on a host, whose output goes to the operator. Raises Failed."""
         try:
             done = await trio.run_process(
-                ["ssh", host.name, script], stdin=given or subprocess.DEVNULL, check=False
+                [*SSH, host.name, script], stdin=given or subprocess.DEVNULL, check=False
             )
         except OSError as error:
             raise Failed(f"ssh cannot be started: {error.strerror}") from None

@@ -26,6 +26,13 @@ from sentrio.node.config.credentials import CREDENTIALS_NAME
 
 CONFIG_FOLDER: Final = "/etc/sentrio"
 DATA_FOLDER: Final = "/var/lib/sentrio"
+RELEASES: Final = "/opt/sentrio"
+"""Has a folder for each installation, and the link `current` to one of them.
+
+A folder has the modules, and under systemd also the program's virtual environment.
+"""
+MODULE_OPTIONS: Final = ("--include", f"{RELEASES}/current/modules*.conf")
+"""A pattern may match nothing, as in a release without modules."""
 TLS_FOLDER: Final = f"{CONFIG_FOLDER}/tls"
 FORM_ENVIRONMENT: Final = f"{CONFIG_FOLDER}/form.env"
 ARCHIVER_ENVIRONMENT: Final = f"{CONFIG_FOLDER}/archiver.env"
@@ -118,9 +125,8 @@ def _describe_node(plan: DeploymentPlan, host: Host, number: int) -> Service:
     ]
     path = f"{CONFIG_FOLDER}/{name}.conf"
     description = f"Sentrio node on port {port}"
-    return Service(
-        name, description, ["node", path], host.node_memory, path, _join(lines), metrics_port
-    )
+    arguments = ["node", path, *MODULE_OPTIONS]
+    return Service(name, description, arguments, host.node_memory, path, _join(lines), metrics_port)
 
 
 def _describe_sentinel(plan: DeploymentPlan, host: Host) -> Service:
@@ -162,7 +168,7 @@ def _describe_router(plan: DeploymentPlan, host: Host) -> Service:
     return Service(
         "router",
         "Sentrio router",
-        ["router", path],
+        ["router", path, *MODULE_OPTIONS],
         host.router_memory,
         path,
         _join(lines),

@@ -6,10 +6,13 @@ from collections.abc import Sequence
 from typing import Final
 
 from sentrio.cluster.operator.deploy.plan import MIB
-from sentrio.cluster.operator.deploy.services import ARCHIVER_ENVIRONMENT, FORM_ENVIRONMENT, Service
+from sentrio.cluster.operator.deploy.services import (
+    ARCHIVER_ENVIRONMENT,
+    FORM_ENVIRONMENT,
+    RELEASES,
+    Service,
+)
 
-RELEASES: Final = "/opt/sentrio"
-"""Has a virtual environment for each installation, and the link `current` to one of them."""
 TARGET: Final = "sentrio.target"
 
 SERVER: Final = """\
@@ -105,9 +108,6 @@ def _format_unit(service: Service, services: Sequence[Service]) -> str:
     command = [f"{RELEASES}/current/bin/sentrio", *service.arguments]
     if service.config:
         command += ["--supervised", "systemd"]
-    if service.kind in ("node", "router"):
-        # A pattern may match nothing, as in a release without modules.
-        command += ["--include", f"{RELEASES}/current/modules*.conf"]
     lines = [
         "[Unit]",
         f"Description={service.description}",

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import shlex
 import stat
 import subprocess
 from collections import Counter
@@ -250,7 +249,7 @@ def test_compose_runs_what_systemd_runs(tmp_path: Path) -> None:
     assert list(services) == ["sentinel", "node-7000", "node-7001", "router", "form", "archiver"]
     for name, service in services.items():
         unit = (tmp_path / "units" / HOSTS[0] / f"systemd/sentrio-{name}.service").read_text()
-        command = shlex.join(service["command"])
+        command = " ".join(service["command"])
         assert f"\nExecStart=/opt/sentrio/current/bin/{command}" in unit
         assert f"\nMemoryMax={service['mem_limit'].upper()}\n" in unit
         mounted = [volume.split(":")[1] for volume in service["volumes"]]
@@ -258,10 +257,13 @@ def test_compose_runs_what_systemd_runs(tmp_path: Path) -> None:
             assert path.startswith(tuple(mounted))
 
 
-def test_each_host_gets_exactly_the_modules_of_the_deployment(tmp_path: Path) -> None:
+@pytest.mark.parametrize("words", [(), ("--compose",)])
+def test_each_host_gets_exactly_the_modules_of_the_deployment(
+    tmp_path: Path, words: tuple[str, ...]
+) -> None:
     folder, module = tmp_path / "deployment", tmp_path / "shop.py"
     module.write_text("# one")
-    assert run(folder, *HOSTS, "--module", str(module)).exit_code == 0
+    assert run(folder, *HOSTS, "--module", str(module), *words).exit_code == 0
     module.write_text("# two")
     assert run(folder, "--overwrite").exit_code == 0
     assert read_all(folder / HOSTS[1] / "modules") == {"shop.py": b"# one"}
