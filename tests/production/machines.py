@@ -1,6 +1,7 @@
 """Hosts that boot systemd: containers of systemd-nspawn, each on a disk that is a folder.
 
-They share this machine's `/usr`, read-only. Nothing outside their folders and cgroups changes.
+They share this machine's `/usr`, read-only. Nothing outside their folders and cgroups changes. Each
+runs sshd, for an unprivileged user who may use sudo.
 """
 
 from __future__ import annotations
@@ -38,12 +39,27 @@ COPIED: Final = (
 HIERARCHIES: Final = ("/sys/fs/cgroup", "/sys/fs/cgroup/unified", "/sys/fs/cgroup/systemd")
 """Where systemd may keep track of processes, with either version of cgroups."""
 PATH: Final = "/usr/local/bin:/usr/sbin:/usr/bin"
+PROGRAMS: Final = ("systemd-nspawn", "keepalived", "curl", "ssh", "sshd", "sudo")
+ACCESS_FILES: Final = {
+    "pam.d/sudo": "".join(f"{use} required pam_permit.so\n" for use in ("account", "session")),
+    "sudoers": f'Defaults !fqdn, !pam_setcred, secure_path="{PATH}"\nadmin ALL=NOPASSWD: ALL\n',
+    "sshd_config": "HostKey /etc/key\nAuthorizedKeysFile /etc/key.pub\n",
+    "systemd/system/sshd.service": (
+        "[Service]\nType=notify\nRuntimeDirectory=sshd\n"
+        "ExecStartPre=sh -c 'id sshd || useradd --system sshd'\n"
+        "ExecStartPre=useradd --create-home --password * admin\n"
+        "ExecStart=/usr/local/bin/sshd -D -f /etc/sshd_config\n"
+    ),
+}
+"""What a host needs in `/etc` for ssh and sudo. One key identifies the operator and all hosts."""
 BOOT_TIMEOUT_SECONDS: Final = 60.0
 BUG_REPORT: Final = re.compile("Unexpected error|Fatal Python error|SENTRIO BUG REPORT")
 
 
 def find_obstacle() -> str:
     """Return why there can be no such hosts here, or an empty string."""
+    if missing := [name for name in PROGRAMS if not shutil.which(name)]:
+        return f"the hosts need {', '.join(missing)}"
     if obstacle := hosts.find_obstacle():
         return obstacle
     if not any(os.access(Path(each, "cgroup.procs"), os.W_OK) for each in HIERARCHIES):
@@ -53,13 +69,21 @@ def find_obstacle() -> str:
     return ""
 
 
+def write_ssh(folder: Path) -> None:
+    """Create the key for the hosts in ``folder``, and `bin/ssh`, which logs in with it."""
+    subprocess.run(["ssh-keygen", "-qt", "ed25519", "-N", "", "-f", folder / "key"], check=True)
+    (folder / "known_hosts").write_text(f"* {(folder / 'key.pub').read_text()}")
+    options = f"-F none -l admin -i {folder}/key -o UserKnownHostsFile={folder}/known_hosts"
+    write_script(folder / "bin/ssh", f'exec {shutil.which("ssh")} {options} "$@"')
+
+
 class Machine:
     """A host that can be booted and destroyed. ``folder`` has its disk and its console's output."""
 
     def __init__(self, host: hosts.Host, folder: Path) -> None:
         self.host = host
         self.disk = folder / host.ip
-        self._pid_file = folder / f"{host.ip}.pid"
+        self._systemd_pid = 0
         self._console = folder / f"{host.ip}.log"
         self._cgroups = [
             Path(h, host.name) for h in HIERARCHIES if Path(h, "cgroup.procs").exists()
@@ -98,11 +122,13 @@ class Machine:
             for child in psutil.Process(container.pid).children():
                 with contextlib.suppress(psutil.Error):
                     if child.name() == "systemd":
-                        self._pid_file.write_text(str(child.pid))
+                        self._systemd_pid = child.pid
                         return self.run("systemctl is-active multi-user.target").strip() == "active"
             return False
 
         wait_until(is_up, f"the boot of {self.host.ip}", BOOT_TIMEOUT_SECONDS)
+        problem = self.run("systemctl start sshd || journalctl -u sshd")
+        assert not problem, problem
 
     def _format_disk(self) -> None:
         for name in ("etc/systemd/system", "opt", "root", "usr/lib", "local/bin", "var/lib"):
@@ -111,23 +137,23 @@ class Machine:
         for name in ("bin", "lib", "lib64", "sbin"):
             (self.disk / name).symlink_to(f"usr/{name}")
         copied = [path for name in COPIED if (path := Path("/etc", name)).exists()]
+        copied += self.disk.parent.glob("key*")
         subprocess.run(["cp", "-a", *copied, self.disk / "etc"], check=True)
         shutil.copy("/usr/lib/os-release", self.disk / "usr/lib")
         (self.disk / "etc/machine-id").write_text(f"{os.urandom(16).hex()}\n")
-        write_script(self.disk / "local/bin/sudo", 'exec "$@"')
+        shutil.copy(str(shutil.which("sshd")), self.disk / "local/bin")
+        for name, text in ACCESS_FILES.items():
+            path = self.disk / "etc" / name
+            path.parent.mkdir(exist_ok=True)
+            path.write_text(text)
 
     def run(self, command: str) -> str:
-        """Run a shell command on the host, and return its output."""
-        words = ["sh", "-c", self.format_ssh(self._pid_file.parent), "ssh", self.host.ip, command]
+        """Run a shell command as root, even if the host is unplugged, and return its output."""
+        if not self._systemd_pid:
+            return ""
+        words = ["nsenter", f"--target={self._systemd_pid}", "--all", "env", "-i", f"PATH={PATH}"]
+        words += ["sh", "-c", command]
         return subprocess.run(words, capture_output=True, text=True, check=False).stdout
-
-    @staticmethod
-    def format_ssh(folder: Path) -> str:
-        """Return a script that stands in for `ssh HOST COMMAND`, for the hosts in ``folder``."""
-        return (
-            f'pid=$(cat {folder}/$1.pid) && shift && exec nsenter --target "$pid" --all '
-            f'env -i -C /root HOME=/root PATH={PATH} sh -c "$*"'
-        )
 
     def destroy(self) -> None:
         """Kill all of the host's processes at once, and delete its disk."""
@@ -145,7 +171,7 @@ class Machine:
             for folder, _, _ in os.walk(cgroup, topdown=False):
                 Path(folder).rmdir()
         shutil.rmtree(self.disk, ignore_errors=True)
-        self._pid_file.unlink(missing_ok=True)
+        self._systemd_pid = 0
         # The network outlives the container, and would keep an address that keepalived has added.
         flush = ["ip", "address", "flush", "dev", "eth0"]
         restore = ["ip", "address", "add", f"{self.host.ip}/24", "dev", "eth0"]

@@ -5,8 +5,9 @@ from __future__ import annotations
 import json
 import os
 import subprocess
+import time
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from itertools import count
 from pathlib import Path
@@ -17,11 +18,12 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from sentrio.testing import scale_timeout, wait_until
+from tests.applications.packages import install_packages
 from tests.background import Background
 from tests.hosts import UNPLUG, Network
+from tests.installation import ROOT
 from tests.pages import PRODUCTION_GUIDE, list_command_lines, write_program
-from tests.production.machines import Machine, write_script
-from tests.production.wheels import write_wheels
+from tests.production.machines import Machine, write_ssh
 
 ADDRESS: Final = "10.0.0.100"
 LIMIT_SECONDS: Final = 180.0
@@ -41,10 +43,11 @@ class Site:
             dict.fromkeys(each.heading for each in list_command_lines(PRODUCTION_GUIDE))
         )
         self.first_password = ""  # once it has been changed
+        self.npm_packages = install_packages(ROOT / ".pytest_cache" / "d" / "applications")
         self._state = folder / "shell"
         self._state.touch()
         self._environment = {**os.environ, "PATH": write_program(folder), "HOME": str(folder)}
-        write_script(folder / "bin/ssh", Machine.format_ssh(folder))
+        write_ssh(folder)
 
     def run(self, script: str, code: int = 0) -> str:
         """Run commands in the operator's shell, which keeps its variables. Return their output."""
@@ -125,6 +128,16 @@ class Site:
         assert {ip for _, ip in copies} == {machine.host.ip for machine in self.list_planned()}
         wait_until(lambda: len(self.find_holders()) == 1, "one holder", LIMIT_SECONDS)
 
+    def await_drain(self) -> None:
+        """Wait until the routers that were replaced have disconnected their clients and ended."""
+        count_routers = "pgrep -cf '^sentrio .*router'"
+        wait_until(
+            lambda: {m.run(count_routers) for m in self.list_planned()} == {"1\n"},
+            "the end of the former routers",
+            LIMIT_SECONDS,
+            interval=1.0,
+        )
+
     def read_server_info(self, *sections: str) -> list[Any]:
         """Return INFO of the first node, the router and the sentinel of each host."""
         found = []
@@ -154,7 +167,6 @@ def open_site(folder: Path) -> Iterator[Site]:
             stack.callback(machine.destroy)
         for machine in list(site.machines.values())[:3]:
             machine.boot()
-        write_wheels(site.checkout / "wheels", 1)
         with site.laptop.inside():
             yield site
 
@@ -170,27 +182,40 @@ class Writer(Background):
         self.acknowledged: list[str] = []
         self.failed: list[str] = []
         self.errors: list[str] = []
+        self.longest_seconds = 0.0
         self._site = site
         self._prefix = prefix
         self._retries = retries
 
     def run(self) -> None:
-        client = self._site.connect(retries=self._retries, follows=True)
-        with self._site.laptop.inside(), closing(client):
+        with self._site.laptop.inside(), self._connect() as write:
             for number in count():
                 if self.stopping.wait(WRITE_INTERVAL_SECONDS):
                     return
-                key = f"{self._prefix}:{number}"
-                try:
-                    transaction = client.pipeline()
-                    transaction.incr(f"{key}:a")
-                    transaction.incr(f"{key}:b")
-                    transaction.execute()
-                except redis.RedisError as error:
-                    self.errors.append(repr(error))
+                key, began = f"{self._prefix}:{number}", time.monotonic()
+                if error := write(key):
+                    self.errors.append(error)
                     self.failed.append(key)
                 else:
                     self.acknowledged.append(key)
+                self.longest_seconds = max(self.longest_seconds, time.monotonic() - began)
+
+    @contextmanager
+    def _connect(self) -> Iterator[Callable[[str], str]]:
+        """Yield a function that makes one write, and returns its error or an empty string."""
+
+        def write(key: str) -> str:
+            transaction = client.pipeline()
+            transaction.incr(f"{key}:a")
+            transaction.incr(f"{key}:b")
+            try:
+                transaction.execute()
+            except redis.RedisError as error:
+                return repr(error)
+            return ""
+
+        with closing(self._site.connect(retries=self._retries, follows=True)) as client:
+            yield write
 
     def await_writes(self) -> None:
         """Wait until further writes have been acknowledged."""
@@ -201,6 +226,31 @@ class Writer(Background):
         """Assert that acknowledged writes were applied once, and failed ones once or not at all."""
         assert set(read_writes(self._site, list(self.acknowledged))) == {(b"1", b"1")}
         assert set(read_writes(self._site, list(self.failed))) <= {(b"1", b"1"), (None, None)}
+
+
+class IoredisWriter(Writer):
+    """Makes the same writes with ioredis and its default settings."""
+
+    @contextmanager
+    def _connect(self) -> Iterator[Callable[[str], str]]:
+        def write(key: str) -> str:
+            assert process.stdout is not None
+            print(key, file=process.stdin, flush=True)
+            return str(json.loads(process.stdout.readline()))
+
+        variables = {
+            "NODE_PATH": str(self._site.npm_packages),
+            "NODE_EXTRA_CA_CERTS": str(self._site.checkout / "sentrio-deployment/ca.crt"),
+            "REDIS_URL": f"rediss://:{self._site.read_plan()['password']}@{ADDRESS}",
+        }
+        with subprocess.Popen(
+            ["node", Path(__file__).with_name("writer.js")],
+            env=os.environ | variables,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+        ) as process:
+            yield write
 
 
 def read_writes(site: Site, writes: Sequence[str]) -> Iterator[tuple[Any, Any]]:

@@ -28,6 +28,7 @@ from tests.production.machines import find_obstacle, write_script
 from tests.production.site import (
     LIMIT_SECONDS,
     WRITE_INTERVAL_SECONDS,
+    IoredisWriter,
     Site,
     Writer,
     open_site,
@@ -42,11 +43,12 @@ BULK_WRITES: Final = 10_000
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[Site]:
-    for program in ("systemd-nspawn", "redis-cli", "keepalived", "curl"):
+    for program in ("redis-cli", "npm"):
         require_program(program)
     if obstacle := find_obstacle():
         pytest.skip(obstacle)
     with open_site(tmp_path) as site:
+        write_wheels(site.checkout / "wheels", 1)
         yield site
 
 
@@ -87,6 +89,7 @@ def test_a_running_host_is_replaced_and_a_dead_one_removed(site: Site) -> None:
     site.check(shards=4)
     with Writer(site, "key") as writer:
         load_bulk(site, writer)
+        change_the_secret(site, writer)
         replace = "sentrio deploy --replace 10.0.0.1 10.0.0.5 --install wheels --yes"
         assert "To continue, run the same command" in site.run(replace, 1)
         site.machines["10.0.0.5"].boot()
@@ -129,10 +132,10 @@ def kill_a_master(site: Site, writer: Writer) -> None:
     errors = len(writer.errors)
     ip, port = list_masters()[0].split(":")
     unit = f"sentrio-node-{port}"
-    site.run(f"ssh {ip} 'systemctl kill --signal KILL {unit} && systemctl stop {unit}'")
+    site.run(f"ssh {ip} 'sudo systemctl kill -s KILL {unit} && sudo systemctl stop {unit}'")
     writer.await_writes()
     writer.verify()  # needs all shards, while the master is still down
-    site.run(f"ssh {ip} systemctl start {unit}; sentrio status --wait 120")
+    site.run(f"ssh {ip} sudo systemctl start {unit}; sentrio status --wait 120")
     assert writer.errors[errors:] == []
 
 
@@ -204,6 +207,18 @@ def retire_the_password(site: Site, writer: Writer) -> None:
     assert writer.errors == []
 
 
+def change_the_secret(site: Site, writer: Writer) -> None:
+    old = site.read_plan()["cluster_secret"]
+    for step in ("add", "retire"):
+        site.run(f"sentrio cluster password {step} --secret --yes; . sentrio-deployment/admin.env")
+    for port in (6379, 7000, 26379):
+        with closing(site.connect("10.0.0.2", port)) as client:
+            assert client.auth(site.read_plan()["cluster_secret"])
+            with pytest.raises(redis.AuthenticationError):
+                client.auth(old)
+    assert writer.errors == []
+
+
 def replace_a_lost_host(site: Site, writer: Writer) -> None:
     lost = site.machines["10.0.0.1"]
     for machine in site.list_planned()[1:]:
@@ -245,11 +260,12 @@ def fail_to_upgrade(site: Site, _: Writer) -> None:
 def upgrade(site: Site, _: Writer) -> None:
     before = read_run_ids(site)
     write_wheels(site.checkout / "new-wheels", 2)
-    with Writer(site, "upgrade", retries=True) as default_client:
+    with Writer(site, "py", retries=True) as redis_py, IoredisWriter(site, "js") as ioredis:
         site.follow("Upgrade")
         site.check(shards=3)
-    assert default_client.errors == []
-    default_client.verify()
+    for client in (redis_py, ioredis):
+        assert client.errors == []
+        client.verify()
     assert before.isdisjoint(read_run_ids(site))
     assert read_versions(site) == ["sentrio-2"] * 3
 

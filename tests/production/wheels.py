@@ -1,18 +1,40 @@
-"""A stand-in for Sentrio's wheels, which a host can install in seconds.
-
-The wheel's only content is the path of the code under test.
-"""
+"""Sentrio's wheels: real ones of any commit, and a stand-in that a host installs in seconds."""
 
 from __future__ import annotations
 
+import re
+import shlex
+import subprocess
+import tempfile
 import zipfile
 from pathlib import Path
 
-from tests.production.machines import PACKAGE_FOLDERS
+from tests.installation import ROOT
+from tests.pages import PRODUCTION_GUIDE
+from tests.production.machines import PACKAGE_FOLDERS, SYSTEM_PYTHON
+
+
+def build_wheels(folder: Path, commit: str) -> None:
+    """Create a folder with the wheels of a commit, by the command of the production guide."""
+    (command,) = re.findall(
+        "^.* --wheel-dir wheels .*$", PRODUCTION_GUIDE.read_text(), re.MULTILINE
+    )
+    script = [
+        shlex.join(["git", "-C", str(ROOT), "archive", commit]) + " | tar -x",
+        f"{SYSTEM_PYTHON} -m venv .venv",
+        ". .venv/bin/activate",
+        f"{command} --quiet",
+        shlex.join(["mv", "wheels", str(folder)]),
+    ]
+    with tempfile.TemporaryDirectory() as checkout:
+        subprocess.run(["sh", "-ec", "\n".join(script)], cwd=checkout, check=True)
 
 
 def write_wheels(folder: Path, version: int, *, has_broken_nodes: bool = False) -> None:
-    """Create a folder with the wheel of a version. Broken nodes exit as soon as they start."""
+    """Create a folder with a wheel whose only content is the path of the code under test.
+
+    Broken nodes exit as soon as they start.
+    """
     about = f"sentrio-{version}.dist-info"
     files = {
         "sentrio.pth": "\n".join(PACKAGE_FOLDERS),
