@@ -24,7 +24,7 @@ from typing import Any, Final
 import trio
 
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.deployment.errors import Failed, Refused, find_failure
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.topology import Member, Topology
 from sentrio.cluster.operator.tool import membership, quorum
@@ -39,7 +39,7 @@ from sentrio.cluster.operator.tool.placement import (
 )
 from sentrio.cluster.operator.tool.reshaping import RebalanceRequest, rebalance
 from sentrio.node.client.address import Address
-from sentrio.node.client.errors import ErrorReply, Unreachable, WrongPassword
+from sentrio.node.client.errors import Disconnected, ErrorReply, Unreachable, WrongPassword
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import NodeLine
 from sentrio.node.protocol.numerals import human_size
@@ -49,6 +49,8 @@ POLL_INTERVAL_SECONDS: Final = 0.25
 RESYNC_TIMEOUT_SECONDS: Final = 3600.0
 """Seconds that a new replica may take to copy its master's data."""
 FAILOVER_TIMEOUT_SECONDS: Final = 30.0
+MAX_RESTARTS: Final = 10
+"""How often a run starts over because a node has closed a connection."""
 LOCK_NAME: Final = "sentrio-form"
 """The name of the connections by which concurrent runs take turns."""
 
@@ -85,6 +87,24 @@ async def form(
             f"A master with {request.replicas} replicas takes {request.replicas + 1} nodes, but "
             f"only {len(request.nodes)} are given."
         )
+    for _ in range(MAX_RESTARTS):
+        try:
+            return await _reconcile(pool, request, options, display)
+        except (Disconnected, ExceptionGroup) as raised:
+            # Sentinels disconnect the clients of a healthy node when they change its role.
+            error = find_failure(raised)
+            if not isinstance(error, Disconnected):
+                raise
+            display.say(f"{error}. Continuing with new connections")
+        pool.close()
+        await trio.sleep(POLL_INTERVAL_SECONDS)
+    return await _reconcile(pool, request, options, display)
+
+
+async def _reconcile(
+    pool: NodePool, request: FormRequest, options: MoveOptions, display: Display
+) -> tuple[dict[str, Any], bool]:
+    """Carry out the steps that a new survey calls for. Return what :func:`form` does."""
     roll = await _await_nodes(pool, request, display)
     async with _take_turns(pool, next(iter(roll.answering)), display):
         roll = await _call_roll(pool, request.nodes)

@@ -115,6 +115,7 @@ class ClusterSupervisor:
         self._claims = claims
         self._claimed_nodes = plan.nodes
         self._resize_scope: trio.CancelScope | None = None
+        self._is_resize_unfinished = False  # the cluster may not have the size of ``plan``
         self._work = trio.CancelScope()
         self._shutdown_scope = trio.CancelScope(shield=True)
         self._all_nodes_exited = trio.Event()
@@ -239,6 +240,9 @@ class ClusterSupervisor:
             for process in self.processes:
                 if process.ended:
                     return self._describe_end(process)
+            if self._is_resize_unfinished and self._resize_scope is None:
+                words = f"sentrio up{describe_folder(self.folder)} --shards {self.plan.shards}"
+                return f"The resize to {self.plan} is unfinished. To continue it: {words}"
             began = trio.current_time()
             problem, is_final = await find_readiness_problem(self.pool, self.sentinels)
             if is_final:
@@ -276,6 +280,7 @@ class ClusterSupervisor:
         self.log(f"Resizing the cluster to {plan}")
         write_size(self.folder, plan, max(plan.nodes, len(self.nodes)))
         self.plan = plan
+        self._is_resize_unfinished = True
         await self._start_nodes(plan.nodes)
         await reconcile(self.pool, plan, self.folder, self.log, prune=True)
         removed = self.nodes[plan.nodes :]
@@ -285,6 +290,7 @@ class ClusterSupervisor:
             shutil.rmtree(process.folder)
             self.log(f"{process.address} stopped, and its folder was deleted")
         write_size(self.folder, plan)
+        self._is_resize_unfinished = False
 
     def _claim_ports(self, nodes: int) -> None:
         """Claim the ports of this many nodes, unless that was done. Raises Refused."""
@@ -331,6 +337,7 @@ class ClusterSupervisor:
         await self._adjust_sentinels()
         if is_resized:
             self.plan = replace(plan, shards=size["shards"])
+            self._is_resize_unfinished = RESIZING in size
             try:
                 await self.resize(plan.shards)
             except EXPECTED_ERRORS as error:
@@ -348,7 +355,7 @@ class ClusterSupervisor:
             self.log(f"The cluster is not ready: {problem}")
         else:
             seconds = trio.current_time() - began
-            self.log(f"The cluster is ready after {seconds:.1f} s: {plan}")
+            self.log(f"The cluster is ready after {seconds:.1f} s: {await self._describe_size()}")
         if plan.archive:
             await self._start_archiver()
         if plan.is_control_protected:
@@ -363,6 +370,17 @@ class ClusterSupervisor:
         self.settled.set()
         await self._all_nodes_exited.wait()
         raise Failed("All nodes have exited.")
+
+    async def _describe_size(self) -> str:
+        """Describe the cluster's size, which `sentrio cluster` may have changed from the plan's."""
+        try:
+            lines = list((await self.pool.survey()).lines())
+        except EXPECTED_ERRORS as error:
+            return f"its size is unknown ({error})"
+        replicas = [sum(each.master == line.id for each in lines) for line in lines if line.slots]
+        if len(set(replicas)) == 1:
+            return str(replace(self.plan, shards=len(replicas), replicas=replicas[0]))
+        return f"{len(replicas)} shards with {sum(replicas)} replicas in total"
 
     async def _start_archiver(self) -> None:
         """Start the archiver, and give it a moment, so that the first writes can be restored."""

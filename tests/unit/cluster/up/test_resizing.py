@@ -1,0 +1,28 @@
+"""A resize of the cluster of `sentrio up` that fails."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from pathlib import Path
+from unittest.mock import AsyncMock
+
+import pytest
+
+from sentrio.cluster.operator.deployment.errors import Failed
+from sentrio.cluster.operator.deployment.local.plan import ClusterPlan
+from sentrio.cluster.operator.up import supervisor
+
+
+async def test_a_cluster_is_not_ready_after_a_failed_resize(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = supervisor.ClusterSupervisor(ClusterPlan(1, 1, 7000), tmp_path, ExitStack(), print)
+    monkeypatch.setattr(cluster, "_claim_ports", lambda nodes: None)
+    monkeypatch.setattr(cluster, "_start_nodes", AsyncMock())
+    monkeypatch.setattr(supervisor, "find_readiness_problem", AsyncMock(return_value=("", False)))
+    monkeypatch.setattr(supervisor, "reconcile", AsyncMock(side_effect=[Failed("stuck"), None]))
+    with pytest.raises(Failed):
+        await cluster.resize(3)
+    assert "--shards 3" in await cluster.await_ready()
+    await cluster.resize(3)
+    assert await cluster.await_ready() == ""
