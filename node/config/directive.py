@@ -277,6 +277,8 @@ class Memory(Integer):
     def parse(self, words: Sequence[str], current: Value) -> Value:
         """Return a number of bytes, or a percentage as a negative int."""
         size = parse_memory(words[0])
+        if size is None and self.lower < 0 and not self.percent:
+            size = parse_integer(words[0])
         if size is None and self.percent and words[0].endswith("%"):
             share = parse_integer(words[0][:-1])
             if share is not None and share >= 0:
@@ -291,16 +293,18 @@ class Memory(Integer):
     def write(self, value: Value) -> str:
         """Return the number of bytes, or the percentage with its sign."""
         assert isinstance(value, int)
-        return str(value) if value >= 0 else f"{-value}%"
+        return f"{-value}%" if value < 0 and self.percent else str(value)
 
     def lines(self, value: Value) -> list[tuple[bytes, bool]]:
         """Return the size in the largest unit that divides it."""
         assert isinstance(value, int)
-        size = format_memory(value) if value >= 0 else f"{-value}%"
+        size = format_memory(value) if value >= 0 else self.write(value)
         return [(encode(f"{self.name} {size}"), value != self.default)]
 
     def bounds(self) -> str:
         """Return the range in bytes."""
+        if self.lower < 0 and not self.percent:
+            return f"≥ {self.lower}"
         low = format_memory(max(self.clamp[0] if self.clamp is not None else self.lower, 0))
         return f"≥ {low}" + (", or 0% … 100%" if self.percent else "")
 

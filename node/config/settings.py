@@ -474,15 +474,17 @@ class Config:
         origin, before = self._locations.get(name, ("", 0))
         return origin != statement.origin and statement in self._statements[:before]
 
-    def _read_one(self, path: str, depth: int, files: Files = SYSTEM_FILES) -> None:
+    def _read_one(self, path: str, depth: int, files: Files) -> None:
         full = os.path.join(self.text("dir"), path)  # noqa: PTH118 keeps a trailing slash
         try:
             content = restore_file(full, files, self.warn)
         except OSError as error:
             raise UnreadableFile(path, error) from None
-        self._read_lines(content, full, depth)
+        self._read_lines(content, full, depth, files)
 
-    def _read_lines(self, content: bytes, origin: str, depth: int) -> None:
+    def _read_lines(
+        self, content: bytes, origin: str, depth: int, files: Files = SYSTEM_FILES
+    ) -> None:
         for index, raw in enumerate(content.split(b"\n")):
             stripped = raw.strip(b" \t\r\n")
             if not stripped or stripped.startswith(b"#"):
@@ -498,11 +500,11 @@ class Config:
             words = [decode(word) for word in octets]
             statement = Statement(words[0].lower(), tuple(words[1:]), origin, index + 1, line)
             try:
-                self._read_line(statement, depth)
+                self._read_line(statement, depth, files)
             except ConfigError as error:
                 raise statement.refuse(str(error)) from None
 
-    def _read_line(self, statement: Statement, depth: int) -> None:
+    def _read_line(self, statement: Statement, depth: int, files: Files = SYSTEM_FILES) -> None:
         name, words = statement.name, statement.words
         directive = self._directives.get(name)
         if directive is not None:
@@ -524,7 +526,7 @@ class Config:
             if depth == MAX_INCLUDE_DEPTH:
                 raise ConfigError("include files are nested too deeply")
             for path in self._find_files(words[0]):
-                self._read_one(path, depth + 1)
+                self._read_one(path, depth + 1, files)
         elif (
             (name == "rename-command" and len(words) == 2)
             or (name in ("user", "loadmodule") and words)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable
 from pathlib import Path
 
@@ -20,7 +21,7 @@ from sentrio.node.config import (
 from sentrio.node.config import directives as own
 from sentrio.node.protocol import pattern
 from sentrio.node.structures.collection import Limits
-from tests.faulty import interrupt_write
+from tests.faulty import FaultyFiles, interrupt_write
 
 
 def match(glob: bytes) -> pattern.Matcher:
@@ -175,6 +176,27 @@ def test_include_patterns(config: Config, tmp_path: Path) -> None:
     config = make_config(str(folder))
     read(config, "include ?0.conf")
     assert config.integer("hz") == 20
+
+
+def test_an_include_is_read_from_the_same_file_system(config: Config, tmp_path: Path) -> None:
+    (tmp_path / "outer.conf").write_text("include inner.conf\n")
+    (tmp_path / "inner.conf").write_text("hz 20\n")
+    files = FaultyFiles()
+    files.fail("open", errno.EIO, at=2)
+    with pytest.raises((UnreadableFile, ConfigFileError), match=r"inner\.conf"):
+        config.read_file("outer.conf", files)
+
+
+def test_a_size_may_be_minus_one_for_no_limit(config: Config) -> None:
+    name = "slot-migration-max-failover-repl-bytes"
+    read(config, f"{name} -1")
+    assert config.integer(name) == -1
+    directive = config.find(name)
+    assert directive is not None
+    assert directive.write(-1) == "-1"
+    assert directive.lines(-1) == [(f"{name} -1".encode(), True)]
+    with pytest.raises(ConfigFileError, match="must be between -1 and"):
+        read(config, f"{name} -2")
 
 
 def test_include_cycle(config: Config, tmp_path: Path) -> None:
