@@ -21,7 +21,7 @@ from sentrio.node.client.address import LOOPBACK, Address
 from sentrio.node.system.clock import SHIFT_VARIABLE
 
 PS_FORMAT: Final = '{{.Label "com.docker.compose.service"}}\t{{.Names}}\t{{.Ports}}\t{{.Networks}}'
-_PUBLISHED: Final = re.compile(r":(\d+)->(\d+)/tcp")
+_PUBLISHED: Final = re.compile(r":(\d+)->\d+/tcp")
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +53,7 @@ def parse_containers(text: str) -> list[Container]:
     found = []
     for line in text.splitlines():
         service, name, ports, networks = line.split("\t")
-        published = [int(inside) for outside, inside in _PUBLISHED.findall(ports)]
+        published = [int(port) for port in _PUBLISHED.findall(ports)]
         if published and re.fullmatch(r"(node|sentinel)-\d+", service):
             names = tuple(part for part in networks.split(",") if part)
             found.append(Container(service, name, min(published), names))

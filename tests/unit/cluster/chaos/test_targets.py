@@ -39,7 +39,7 @@ from sentrio.testing import scale_timeout
 
 PS = """\
 sentinel-1\tp_sentinel-1_1\t9121/tcp, 127.0.0.1:26379->26379/tcp\tp_cluster
-node-2\tp_node-2_1\t127.0.0.1:17002->17002/tcp, 127.0.0.1:7002->7002/tcp\tp_cluster
+node-2\tp_node-2_1\t127.0.0.1:17002->17002/tcp, 127.0.0.1:7002->6379/tcp\tp_cluster
 node-1\tp_node-1_1\t0.0.0.0:7001->7001/tcp, :::7001->7001/tcp, 0.0.0.0:17001->17001/tcp\tp_cluster,q
 form\tp_form_1\t\tp_cluster
 prometheus\tp_prometheus_1\t127.0.0.1:9090->9090/tcp\tp_cluster
