@@ -175,6 +175,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
         connection = self._hub.adopt(sock, sock.getpeername(), wire, outbound=True)
         if connection is None:
             self._moves.fail(move, "This node has too many clients")
+            self._cluster.settle()
             return
         if wire is not None:
             connection.shutdown_tls = wire.close
