@@ -166,11 +166,6 @@ class Bus:
         link.queued = 0
         link.scope.cancel()
 
-    def is_authenticated(self, link: ClusterLink) -> bool:
-        """Return whether the other end of an open link has proved to know `cluster-secret`."""
-        assert isinstance(link, BusLink)
-        return link.tls is not None
-
     def close_unauthorized(self) -> None:
         """Close the links that the authenticator no longer admits. The machine reconnects."""
         for link in list(self.links):

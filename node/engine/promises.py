@@ -82,7 +82,6 @@ class Promises:
         "session",
         "is_routed",
         "count",
-        "total",
         "request_size",
         "reply_size",
         "received",
@@ -95,7 +94,6 @@ class Promises:
         self.session = session
         self.is_routed = is_routed  # a router forwards the client's requests
         self.count = 0  # unfulfilled promises
-        self.total = 0  # all that :meth:`add` has made
         self.request_size = 0  # bytes that the hub has read since `count` was last 0
         self.reply_size = 0  # bytes of the fulfilled replies in all batches
         self.received = 0  # total bytes of all replies ever fulfilled
@@ -118,7 +116,6 @@ class Promises:
             batch = self._current = ReplyBatch(self, out)
         batch.missing += 1
         self.count += 1
-        self.total += 1
         if session.reply_mode:
             return batch, SUPPRESSED
         out.append(b"")

@@ -18,7 +18,7 @@ class UndoLog(UndoRecords):
 
         undo = UndoLog(keyspace)
         undo.resume()
-        undo.prepare(session.db, command, argv)
+        keep_written_keys(session.db, command, argv)
         engine.call(session, command, argv)
         undo.suspend()      # other clients run
         undo.roll_back()    # or undo.commit()
@@ -32,10 +32,6 @@ class UndoLog(UndoRecords):
     """
 
     __slots__ = ()
-
-    def prepare(self, db: Database, command: Command, argv: list[bytes]) -> None:
-        """Record the keys of a write that is about to run. The log must be resumed."""
-        keep_written_keys(db, command, argv)
 
 
 def keep_written_keys(db: Database, command: Command, argv: list[bytes]) -> None:

@@ -123,7 +123,7 @@ class AofLoader:
         log = self._log
         path = self._path(name)
         total = self._sizes[name] or 0
-        replay.begin(0)
+        replay.begin()
         try:
             parsed, fault = await self._read_file(name, replay)
             if parsed < total and self._resume_cut_batch(name, parsed, total):

@@ -28,7 +28,6 @@ from sentrio.node.protocol.resp import (
 )
 
 _CACHED_NUMBERS: Final = 1000
-"""Effectively unlimited: `proto-max-bulk-len` does not apply to the log."""
 MAX_HEADER_BYTES: Final = 128
 """The limit for the line that starts a request or an argument."""
 

@@ -34,13 +34,12 @@ class ReplayError(Exception):
 class AofReplay:
     """Executes the files of one log, as a client that has no connection."""
 
-    __slots__ = ("valid_up_to", "executed", "_engine", "_session", "_transaction")
+    __slots__ = ("valid_up_to", "_engine", "_session", "_transaction")
 
     def __init__(self, engine: Engine) -> None:
         self.valid_up_to = (
             0  # offset in the current file after the last executed command or transaction
         )
-        self.executed = 0  # number of commands executed
         self._engine = engine
         # Not registered with the engine, so that CLIENT LIST omits it.
         self._session = Session(engine, 0, engine.keyspace.databases[0])
@@ -52,9 +51,9 @@ class AofReplay:
         """Return whether a transaction is open."""
         return self._transaction is not None
 
-    def begin(self, offset: int) -> None:
-        """Continue with another file, whose commands begin at ``offset``."""
-        self.valid_up_to = offset
+    def begin(self) -> None:
+        """Continue with another file."""
+        self.valid_up_to = 0
         self.select(0)
 
     def select(self, db: int) -> None:
@@ -135,7 +134,6 @@ class AofReplay:
             ) from None
         finally:
             session.running = None
-        self.executed += 1
         if engine.keyspace.pending:
             # Clients that are blocked on a key are served once loading has finished.
             engine.keyspace.pending = False

@@ -10,21 +10,14 @@ from typing import Final, TypeVar
 
 from sentrio.node.structures.collection import (
     DICT_BYTES,
-    DICT_GROWTH_BYTES,
-    MAX_SMALL_ELEMENTS,
     measure_dict,
 )
-from sentrio.node.structures.table import ENTRY_BYTES, Table, is_oversized
+from sentrio.node.structures.table import Table, is_oversized
 
 V = TypeVar("V")
 
 TABLE_BYTES: Final = 176
 """How many more bytes an empty Table takes than an empty dict: the object and its buckets."""
-
-MAP_GROWTH_BYTES: Final = [*DICT_GROWTH_BYTES[: MAX_SMALL_ELEMENTS + 1], ENTRY_BYTES]
-"""The bytes by which the map grows when its n-th element is added, without the element. The last
-item holds for all further elements. A small Table is counted like a dict: the difference is small
-and temporary."""
 
 
 def measure_allocated(source: dict[bytes, V] | Table[V]) -> int:

@@ -67,8 +67,6 @@ BUCKET_SIZE_SIGMAS: Final = 5.0
 If a bucket holds still more (one in a million does), its excess keys cannot be drawn until another
 key of that bucket has been drawn. Over all draws the effect is below one in ten million."""
 
-ENTRY_BYTES: Final = 41
-"""The average memory of an entry, without its key and value."""
 
 SLOT_BYTES: Final = 12
 """The memory of a bucket beside its dict: its items in the list and among the counts."""

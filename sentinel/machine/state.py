@@ -470,10 +470,6 @@ class MonitoredCluster:
             yield master
             yield from master.replicas.values()
 
-    def find(self, state: SentinelState, node_id: str) -> Instance | None:
-        """Return the record of a node, or None if it is not monitored."""
-        return next((i for i in self.instances(state) if i.node_id == node_id), None)
-
 
 class SentinelState:
     """The whole state of one sentinel. The config file holds the part that must survive a crash.

@@ -125,10 +125,6 @@ class MergedTopology:
         found = [node for node in self.nodes.values() if node.slots]
         return sorted(found, key=lambda node: node.slots & -node.slots)
 
-    def owner(self, slot: int) -> MergedNode | None:
-        """Return a slot's owner, or None."""
-        return next((node for node in self.nodes.values() if node.slots >> slot & 1), None)
-
     def at(self, host: str, port: int) -> MergedNode | None:
         """Return the node at an address, or None.
 

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from sentrio.modules import Context, Key, Module
 from sentrio.node.engine.command import MAY_REPLICATE, NO_MULTI, NOSCRIPT, WRITE, Command
-from sentrio.node.engine.undo import UndoLog
+from sentrio.node.engine.undo import UndoLog, keep_written_keys
 from sentrio.node.keyspace.database import EVENT_KEY_MISS, Database
 from sentrio.node.keyspace.defragmenter import Defragmenter
 from sentrio.node.keyspace.observer import KeyspaceObserver
@@ -85,7 +85,7 @@ class Node:
                 assert not isinstance(request, str), request
             elif not command.flags & (NOSCRIPT | NO_MULTI) and command.name != b"migrate":
                 if self.keyspace.undo_log and command.flags & (WRITE | MAY_REPLICATE):
-                    self.undo.prepare(session.db, command, argv)
+                    keep_written_keys(session.db, command, argv)
                 reply = encode(engine.call(session, command, argv), 2)
                 assert not isinstance(request, str) or reply[:1] != b"-", (request, reply)
                 if command.flags & WRITE:

@@ -172,18 +172,15 @@ def _move_value(source: Database, name: bytes, target: Database, new: bytes) -> 
         target.set_deadline(new, deadline)
 
 
-def _rename(ctx: Session, argv: list[bytes]) -> bool:
-    """Rename a key, overwriting the target. Returns False if both names are the same."""
+def _rename(ctx: Session, argv: list[bytes]) -> None:
+    """Rename a key, overwriting the target. The two names must differ."""
     name = argv[1]
     new = argv[2]
     db = ctx.db
-    if name == new:
-        return False
     db.delete(new)
     _move_value(db, name, db, new)
     db.changed(name, None, EVENT_GENERIC, b"rename_from")
     db.changed(new, None, EVENT_GENERIC, b"rename_to", 0)
-    return True
 
 
 @GROUP.command(
@@ -222,7 +219,8 @@ def rename_if_free(ctx: Session, argv: list[bytes]) -> Reply:
         raise ReplyError(NO_SUCH_KEY)
     if argv[1] == argv[2] or ctx.db.find_for_write(argv[2]) is not None:
         return 0
-    return 1 if _rename(ctx, argv) else 0
+    _rename(ctx, argv)
+    return 1
 
 
 @GROUP.command(

@@ -116,9 +116,7 @@ def test_all_agree() -> None:
     assert found.covered == ALL_SLOTS
     assert found.nodes[D].master == A
     assert all(node.own for node in found.nodes.values())
-    owner = found.owner(7000)
-    assert owner is not None
-    assert owner.id == B
+    assert found.nodes[B].slots >> 7000 & 1
     assert not find_outdated(views(THREE))
 
 
