@@ -48,9 +48,8 @@ def encode_open(name: bytes) -> bytes:
 
 
 REQUESTS: Final = b"REQUESTS"
-"""Begins a line that tells apart the requests which share a transaction of the log.
-
-It changes no state. A rollback reads it, to take back no more requests than it must.
+"""The first word of a line that marks the boundaries between the requests in one log transaction.
+The line changes no state. A rollback reads it in order to undo as few requests as possible.
 """
 
 

@@ -83,7 +83,7 @@ ACK_INTERVAL_MS: Final = 1_000
 REVOCATION_DELAY_MS: Final = 2_000
 """How long a source with synchronous replication waits for the target before it revokes a grant."""
 MAX_GRANT_PAUSE_MS: Final = 3_000
-"""How long it postpones requests for granted slots. Then it refuses them."""
+"""How long a source postpones requests for granted slots before it starts to refuse them."""
 IN_SYNC: Final = "in-sync"
 NOT_WRITABLE: Final = "The {0} cannot commit the change. See sync_state in its INFO"
 UNDECIDED: Final = "Waiting for a majority of the sentinels, which decides who owns the slots"

@@ -346,4 +346,5 @@ class PostponedCall:
 Handler = Callable[[Client, Call], Reply]
 """Routes a request. Returns None to let the router's engine execute it, a reply, or NO_REPLY."""
 Handlers = dict[bytes, Handler]
-"""By the names of commands. That of a subcommand begins with its container's: ``client|list``."""
+"""Handlers by command name. A subcommand's name begins with its container's name: ``client|list``.
+"""

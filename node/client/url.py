@@ -11,7 +11,7 @@ from sentrio.node.client.login import Credentials
 
 DEFAULT_PORT: Final = 6379
 SCHEMES: Final = {"redis": False, "rediss": True, "valkey": False, "valkeys": True}
-"""Whether each scheme means TLS."""
+"""Maps each URL scheme to whether it uses TLS."""
 
 
 class ServerUrl(Address):

@@ -30,7 +30,7 @@ from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.system.replacement import read_file, replace_file
 
 CREDENTIALS_NAME: Final = "credentials.json"
-"""The file's name in the server's `dir`."""
+"""The name of the credentials file in the server's `dir`."""
 PASSWORD: Final = "password"
 SECRET: Final = "secret"
 ADD: Final = "add"

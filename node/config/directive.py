@@ -20,7 +20,7 @@ from sentrio.node.config.syntax import (
 from sentrio.node.protocol.words import quote
 
 Value: TypeAlias = bool | int | str | tuple[str, ...]
-"""A directive's value: a bool, an int, a text or, for several arguments, a tuple of words."""
+"""A directive's value: a bool, an int, a string or, for several arguments, a tuple of words."""
 
 INT_MIN: Final = -(2**31)
 INT_MAX: Final = 2**31 - 1

@@ -49,7 +49,9 @@ KEYS_PER_BATCH: Final = 64
 """The number of keys that an iteration takes from the table at once."""
 
 ROWS_PER_BATCH: Final = 4
-"""The same for the values that a forked child writes, since it holds a copy of each."""
+"""The number of values that a forked child takes from the table at once. It is small because the
+child holds a copy of each value.
+"""
 
 # Reasons not to delete expired keys (``Keyspace.expiry_inhibitors``). Such keys are only hidden.
 CLIENTS_PAUSED: Final = 1 << 0  # CLIENT PAUSE: the data must not change

@@ -21,7 +21,7 @@ if USE_C:
 
 ITEMS_PER_VISIT: Final = 64
 METHOD_COST: Final = 16
-"""What one call of a method `defragment` counts as, in elements."""
+"""The budget, in elements, that one call of a `defragment` method consumes."""
 
 MAX_DICT_ITEMS: Final = 10_000
 """A dict is rebuilt in one step, so a larger one stays as it is."""

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from sentrio.node.keyspace.database import Database
 
 PAGE_BYTES: Final = 1024
-"""The unit in which the old contents of a string are kept."""
+"""The size of the pages in which the old contents of a modified string are saved."""
 
 
 class KeptKey:

@@ -22,7 +22,9 @@ if TYPE_CHECKING:
 
 
 MAX_RESERVED_SLOTS: Final = 1 << 20
-"""Allocating this many slots in advance takes a millisecond and some megabytes."""
+"""The maximum number of slots that `reserve` allocates in advance. Allocating this many takes a
+millisecond and a few megabytes.
+"""
 
 ENTRY_MEMORY: Final = 57
 """The bytes that a key takes in the compiled table, besides its name and its value."""

@@ -58,9 +58,13 @@ class KeyspaceStatistics:
 
 
 STAGED_PREFIX: Final = b"sentrio-staged:"
-"""Begins the temporary keys in which transactions build large values. These have no events."""
+"""The prefix of the temporary keys in which transactions build large values. These keys cause no
+keyspace events.
+"""
 STAGED_DEADLINE_MS: Final = 1
-"""The deadline of such a key, which has therefore expired from the start."""
+"""The deadline of a temporary (staged) key. It is in the past, so the key is expired from the
+start.
+"""
 
 
 class Keyspace:

@@ -12,7 +12,9 @@ from sentrio.node.keyspace.keyspace import STAGED_DEADLINE_MS
 MAX_DRAWS: Final = 100
 """The number of random draws before falling back to a linear search for a visible key."""
 MAX_SAMPLES: Final = 4096
-"""The number of unlisted keys whose deadlines INFO looks up."""
+"""How many unlisted keys (those that SCAN and DBSIZE leave out) INFO samples to estimate how many
+have a TTL.
+"""
 
 
 def index_keys(db: Database, index: KeyIndex) -> None:

@@ -39,7 +39,7 @@ local function intersect(first, second)
     return common
 end
 
--- Return a function that combines all its arguments.
+-- Return a function that folds all its arguments with `combine`.
 local function combining(combine)
     return function(...)
         local bits = check_bits(1, ...)
@@ -50,7 +50,7 @@ local function combining(combine)
     end
 end
 
--- Return a function that shifts its first argument by the last five bits of the second.
+-- Return a function that shifts its first argument by the low five bits of the second.
 local function shifting(shift)
     return function(...)
         local bits = check_bits(1, ...)

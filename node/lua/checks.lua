@@ -1,4 +1,5 @@
--- Argument checks for libraries written in Lua, with the messages and positions of C functions.
+-- Argument checks for the libraries that are written in Lua. Their errors have the same messages
+-- and source positions as the errors of C functions.
 
 local error, floor, getinfo, select, tonumber, tostring, type =
     error, math.floor, debug.getinfo, select, tonumber, tostring, type
@@ -8,7 +9,8 @@ local LIBRARIES = {
     ["=numbers"] = true, ["=portable"] = true, ["=struct"] = true, ["=(tail call)"] = true,
 }
 
--- Return the level, seen from the caller, of the library's function that the script has called.
+-- Return the stack level of the library function that the script has called, relative to the caller
+-- of this function.
 local function find_entry()
     local level = 2
     while true do
@@ -22,7 +24,7 @@ end
 
 local checks = {}
 
--- Raise an error at the script's call.
+-- Raise an error that is attributed to the line where the script called the library.
 function checks.fail(message)
     local info = getinfo(find_entry() + 1, "Sl")
     if info and info.currentline > 0 then
@@ -42,7 +44,7 @@ local function fail_type(number, expected, ...)
     checks.fail_argument(number, expected .. " expected, got " .. got)
 end
 
--- Return the argument with this number, which must be a number or its text.
+-- Return the argument at position `number`, which must be a number or a numeric string.
 function checks.number(number, ...)
     local value = select(number, ...)
     if type(value) ~= "number" then
@@ -73,7 +75,7 @@ function checks.int(number, ...)
     return checks.to_int(checks.integer(number, ...))
 end
 
--- Return the argument with this number, which must be a string or a number.
+-- Return the argument at position `number` as a string. It must be a string or a number.
 function checks.string(number, ...)
     local value = select(number, ...)
     if type(value) ~= "string" then

@@ -10,7 +10,8 @@ local concat, floor, next, rawget, select, tonumber, type =
 local NULL = newproxy()
 local STACK = 8000
 
--- What scripts can set. Those that are words are false, true or "null".
+-- Return the defaults of the options that scripts can set. The choices "off" and "on" are stored as
+-- false and true, and "null" as a string.
 local function get_standard_options()
     return {
         sparse_convert = false, sparse_ratio = 2, sparse_safe = 10,
@@ -73,8 +74,9 @@ local function measure_array(options, table)
     return last > 0 and last or 0
 end
 
--- Add a value to the parts, of which there are `count`. Returns the new count. `used` is the number
--- of stack slots that the C version would use here, which also limits the nesting.
+-- Append the encoding of a value to `parts`, which has `count` items, and return the new count.
+-- `used` is the number of stack slots that the C version would use here, which also limits the
+-- nesting.
 local function encode_value(options, parts, count, value, depth, used)
     local kind = type(value)
     if kind == "string" then
@@ -124,8 +126,8 @@ local function encode_value(options, parts, count, value, depth, used)
     return count + 1
 end
 
--- Decoding. A token is its kind, its value, and the position after it. An invalid token has the
--- reason as its value, and its own position.
+-- Decoding. A token is returned as its kind, its value, and the position after it. For an invalid
+-- token, the value is the reason, and the position is where the error is.
 
 local MARKS = {
     ["{"] = "T_OBJ_BEGIN", ["}"] = "T_OBJ_END", ["["] = "T_ARR_BEGIN", ["]"] = "T_ARR_END",
@@ -247,7 +249,7 @@ local WORDS = { t = "true", f = "false", n = "null" }
 local WORD_KINDS = { t = "T_BOOLEAN", f = "T_BOOLEAN", n = "T_NULL" }
 local WORD_VALUES = { t = true, f = false, n = NULL }
 
--- Return the next token, and its position.
+-- Return the next token's kind and value, the position after it, and the position where it starts.
 local function read_token(options, text, position)
     position = find(text, "[^ \t\r\n]", position) or #text + 1
     local first = sub(text, position, position)
@@ -276,7 +278,7 @@ end
 
 local decode_value
 
--- Return the object whose first token follows, and the position after it.
+-- Decode an object whose opening brace has been read. Return the object and the position after it.
 local function decode_object(options, text, after, depth, used)
     local object = {}
     local kind, key, position
@@ -342,7 +344,8 @@ function decode_value(options, text, depth, used, kind, value, after, position)
     return (is_object and decode_object or decode_array)(options, text, after, depth, used)
 end
 
--- Options: each function sets those that are given, and returns all of its own.
+-- Option setters. Each setter changes the options that it is given, and returns the current values
+-- of all options that it controls.
 
 local function take_arguments(maximum, ...)
     if select("#", ...) > maximum then

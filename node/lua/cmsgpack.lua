@@ -6,7 +6,7 @@ local byte, char, concat, floor, next, select, type, unpack =
 local to_bytes, split = numbers.to_bytes, numbers.split
 
 local MAX_NESTING = 16
--- Lua's stack has this many places. Arguments and results take one each.
+-- The number of slots on Lua's stack. Each argument and each result takes one slot.
 local STACK = 8000
 
 local function pack_integer(first, value, size)
@@ -66,8 +66,8 @@ local function pack_length(few, first, length)
     return pack_integer(first + 1, length, 4)
 end
 
--- Return how many elements a table has, and whether it is an array: whether their keys count up
--- from 1.
+-- Return how many elements a table has, and whether it is an array, that is, whether its keys count
+-- up from 1.
 local function count_elements(table)
     local count, last, is_array = 0, 0, true
     for key in next, table do
@@ -81,7 +81,7 @@ local function count_elements(table)
     return count, is_array and last == count
 end
 
--- Add a value to the parts, of which there are `count`. Returns the new count.
+-- Append the encoding of a value to `parts`, which has `count` items, and return the new count.
 local function pack_value(parts, count, value, nested)
     local kind = type(value)
     count = count + 1
@@ -113,7 +113,7 @@ end
 
 local unpack_value
 
--- Return the integer in the bytes before `after`.
+-- Return the high and low halves of the big-endian integer from `position` to before `after`.
 local function read_integer(data, position, after)
     if after > #data + 1 then
         checks.fail("Missing bytes in input.")
@@ -154,8 +154,8 @@ local function unpack_map(data, position, length, used)
     return map, position
 end
 
--- Return the value at a position, and the position after it. `used` is what a function in C would
--- have on its stack: its limit is also that of nesting.
+-- Return the value at a position, and the position after it. `used` is the number of stack slots
+-- that the C version would use here, which also limits the nesting.
 function unpack_value(data, position, used)
     if used + 1 > STACK then
         checks.fail("stack overflow (too many return values at once; " ..
@@ -206,8 +206,9 @@ function unpack_value(data, position, used)
     return unpack_map(data, position, length, used)
 end
 
--- Return up to `limit` values from the offset on, after the offset of the next one, or -1 at the
--- end. If both are 0, return all values, without an offset.
+-- Unpack up to `limit` values, starting at `offset`. Return the offset of the next value (-1 at the
+-- end of the input), followed by the values. If `limit` and `offset` are both 0, return all values,
+-- without an offset.
 local function unpack_from(data, limit, offset)
     if offset < 0 or limit < 0 then
         checks.fail(("Invalid request to unpack with offset of %d and limit of %d."):format(
@@ -219,7 +220,7 @@ local function unpack_from(data, limit, offset)
     local all = limit == 0 and offset == 0
     local results, count, position = {}, 0, offset + 1
     while position <= #data and (all or count < limit) do
-        -- unpack() needs a few places more than a function in C.
+        -- unpack() needs a few more stack slots than the C version does.
         results[count + 1], position = unpack_value(data, position, count + 4)
         count = count + 1
     end

@@ -1,8 +1,8 @@
 -- Compiles scripts, and adds the source position to their errors.
 --
--- The argument is what machine.c or portable.py offers: the table `api`, which becomes `redis`, and
--- the functions `keep` and `prepare`. Returns `connect`, which must be called once the globals are
--- sealed, and the table.
+-- The argument comes from machine.c or portable.py. It has the table `api`, which becomes the
+-- global `redis`, and the functions `keep` and `prepare`. This file returns `connect`, which must
+-- be called once the globals are sealed, and the table `api`.
 
 local machine = ...
 local getinfo, ipairs, pairs, tostring, type = debug.getinfo, ipairs, pairs, tostring, type
@@ -10,8 +10,8 @@ local getinfo, ipairs, pairs, tostring, type = debug.getinfo, ipairs, pairs, tos
 -- Internal source files, whose frames are skipped when locating an error.
 local OWN = { ["=machine"] = true, ["=portable"] = true, ["=seal"] = true }
 
--- Return the error as a table that says where the script was. A function written in C has no line:
--- what counts is the line that calls it.
+-- Return an error as a table with the script's source and line. A C function has no line number, so
+-- the line that calls it is used instead.
 local function explain(problem)
     local level = 2
     local place = getinfo(level, "Sl")
@@ -33,10 +33,11 @@ local function explain(problem)
     return problem
 end
 
--- Return a function that compiles a script, and one that hides the globals.
+-- Return the functions `compile` and `hide`.
 --
--- The first returns the script's number, or nil and an error. The second, while its argument is
--- true, leaves only the global `redis`, and of its fields those that are in `remaining`.
+-- `compile` compiles a script, and returns its number, or nil and an error. `hide(true)` hides all
+-- globals except `redis`, which keeps only the fields listed in `remaining`. `hide(false)` restores
+-- the globals.
 local function connect(globals, protect, remaining)
     local loadstring, keep = globals.loadstring, machine.keep
     machine.prepare(explain, globals)

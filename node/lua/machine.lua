@@ -12,7 +12,7 @@ local api, scripts = {}, {}
 local machine = { api = api, rawget = rawget, limit = 0, stack_limit = 0 }
 local check_clock, end_script, explain, globals
 
--- Hooks belong to one coroutine.
+-- A debug hook applies to only one coroutine, so install the hook in each new coroutine.
 function coroutine.create(start)
     local thread = create(start)
     sethook(thread, check_clock, "", INSTRUCTIONS)
@@ -35,7 +35,7 @@ function coroutine.wrap(start)
     end
 end
 
--- Return the number by which `run` knows a function.
+-- Store a compiled script, and return the number to pass to `run`.
 function machine.keep(script)
     scripts[#scripts + 1] = script
     return #scripts
@@ -49,10 +49,11 @@ function machine.prepare(handler, variables)
     explain, globals = handler, variables
 end
 
--- Set what is called when some instructions have been executed. It may return an error.
+-- Set the callback `pause`, which is called every INSTRUCTIONS instructions. If it returns an
+-- error, the script is aborted.
 function machine.watch(pause)
     end_script = function(problem)
-        -- A script may catch the error, but gets no further.
+        -- A script can catch the error, so raise it again at every line.
         sethook(check_clock, "l", 1)
         error({ err = problem or pause() }, 0)
     end
@@ -64,7 +65,7 @@ function machine.watch(pause)
     end
 end
 
--- Return whether copies of the arguments would exceed the limit.
+-- Return whether copying the arguments to Python would exceed the memory limit.
 local function are_too_large(count, arguments)
     local size = 0
     for i = 1, count do
@@ -73,8 +74,9 @@ local function are_too_large(count, arguments)
     return machine.limit > 0 and size > machine.limit
 end
 
--- Expose a function to scripts. It gets the number of its arguments and a table of them, since lupa
--- takes fewer than Lua's stack holds. It returns its reply and whether the script has to end.
+-- Expose the Python function `call` to scripts. It gets the number of arguments and a table of
+-- them, because lupa accepts fewer arguments than Lua's stack can hold. It returns its reply, and
+-- whether the script must be aborted.
 function machine.define(name, call, is_raising, is_silent)
     api[name] = function(...)
         local count, arguments = select("#", ...), { ... }
@@ -95,8 +97,8 @@ function machine.define(name, call, is_raising, is_silent)
     end
 end
 
--- Run a script. Returns whether it has succeeded, and its first result or the explained error: the
--- text, whether it has been counted, the source and the line.
+-- Run a script. Return true and its first result, or false and the details of its error: the
+-- message, whether the error statistics already include it, the source and the line.
 function machine.run(number, is_passing, keys, arguments)
     local script = scripts[number]
     local function start()
@@ -109,11 +111,11 @@ function machine.run(number, is_passing, keys, arguments)
     sethook(check_clock, "", INSTRUCTIONS)
     local succeeded, result = xpcall(start, explain)
     sethook()
-    collectgarbage("restart") -- the script may have stopped it
+    collectgarbage("restart") -- The script may have stopped the collector.
     if succeeded or type(result) ~= "table" then
         return succeeded, result
     end
-    -- Metamethods of the script must not run any more.
+    -- Use rawget, because the script's metamethods must not run after it has ended.
     return false,
         rawget(result, "err"),
         rawget(result, "ignore_error_stats_update"),

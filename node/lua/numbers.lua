@@ -1,11 +1,11 @@
--- Numbers as bytes. An integer of 64 bits is two unsigned halves, since a number of Lua has only 53
--- bits.
+-- Conversions between numbers and bytes. A 64-bit integer is represented as two unsigned 32-bit
+-- halves, because a Lua number has only 53 bits of precision.
 
 local byte, char, floor, frexp, ldexp = string.byte, string.char, math.floor, math.frexp, math.ldexp
 
 local numbers = {}
 
--- Return the halves of an integer from -2^63 up to 2^64.
+-- Return the high and low 32-bit halves of an integer from -2^63 up to 2^64.
 function numbers.split(value)
     return floor(value / 2 ^ 32) % 2 ^ 32, value % 2 ^ 32
 end
@@ -14,8 +14,8 @@ function numbers.join(high, low)
     return high * 2 ^ 32 + low
 end
 
--- Return the halves as a signed integer of `size` bytes. What Redis does with more than eight bytes
--- follows from a shift by more than 63 bits, of which x86-64 takes the remainder.
+-- Join two halves into a signed integer of `size` bytes. For more than eight bytes, this matches
+-- Redis, which shifts by more than 63 bits. x86-64 takes such a distance modulo 64.
 function numbers.join_signed(high, low, size)
     local sign = 2 ^ ((size * 8 - 1) % 64)
     if sign < 2 ^ 32 then
@@ -25,7 +25,7 @@ function numbers.join_signed(high, low, size)
     return (high >= sign and high % sign - sign or high) * 2 ^ 32 + low
 end
 
--- Return the last `size` bytes, up to eight, the highest first.
+-- Return the low `size` bytes of a 64-bit integer, up to eight, in big-endian order.
 function numbers.to_bytes(high, low, size)
     local text = char(
         floor(high / 2 ^ 24), floor(high / 2 ^ 16) % 256, floor(high / 2 ^ 8) % 256, high % 256,
@@ -33,7 +33,8 @@ function numbers.to_bytes(high, low, size)
     return text:sub(9 - size)
 end
 
--- Return the halves of the integer in the bytes from `first` to `last`. Only the last eight count.
+-- Return the halves of the big-endian integer in the bytes from `first` to `last`. Only the last
+-- eight bytes are used.
 function numbers.from_bytes(text, first, last)
     local high, low = 0, 0
     for i = first, last do
@@ -53,7 +54,7 @@ local function round(value)
     return whole
 end
 
--- Return a number's sign, exponent and fraction, as a format of IEEE 754 has them.
+-- Return the sign, exponent and fraction fields of a number in an IEEE 754 format.
 local function to_fields(value, fraction_bits, max_exponent)
     local sign = (value < 0 or value == 0 and 1 / value < 0) and 1 or 0
     if value ~= value then
@@ -79,7 +80,7 @@ local function to_fields(value, fraction_bits, max_exponent)
     return sign, exponent, fraction
 end
 
--- Return the number with these fields.
+-- Return the number that has these IEEE 754 fields.
 local function from_fields(sign, exponent, fraction, fraction_bits, max_exponent)
     local value
     if exponent == max_exponent then
@@ -92,13 +93,14 @@ local function from_fields(sign, exponent, fraction, fraction_bits, max_exponent
     return sign == 1 and -value or value
 end
 
--- Return the eight bytes of a number, or the four of the nearest one of single precision.
+-- Return a number as the eight bytes of a big-endian double.
 function numbers.from_double(value)
     local sign, exponent, fraction = to_fields(value, 52, 2047)
     return numbers.to_bytes(
         sign * 2 ^ 31 + exponent * 2 ^ 20 + floor(fraction / 2 ^ 32), fraction % 2 ^ 32, 8)
 end
 
+-- Return the nearest single-precision float as four big-endian bytes.
 function numbers.from_float(value)
     local sign, exponent, fraction = to_fields(value, 23, 255)
     return numbers.to_bytes(0, sign * 2 ^ 31 + exponent * 2 ^ 23 + fraction, 4)

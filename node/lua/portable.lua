@@ -1,10 +1,10 @@
 -- The fallbacks of seal.c and random.c, for installations without a C compiler.
 --
--- The results are the same, but slower. An error lacks its position, and in "bad argument" the
--- function's name, if the script returns the failed call directly: Lua forgets the caller of a
--- function that it calls last.
+-- The fallbacks give the same results, but are slower. There is one difference, because Lua
+-- discards the caller's frame in a tail call: if a script returns a failing call directly, the
+-- error lacks its position, and a "bad argument" error lacks the function's name.
 --
--- The argument is a function that returns what a file of this folder returns.
+-- The argument is a function that runs a Lua file of this folder and returns its result.
 
 local run = ...
 local error, floor, pcall, select, setfenv, tonumber, type =
@@ -21,12 +21,12 @@ local guards = {
     struct = run("struct", checks, numbers),
 }
 
--- The generator's state, as the first 24 and the last 24 of its 48 bits: products of halves are
+-- The 48-bit state of the random generator, split into two 24-bit halves so that their products are
 -- exact.
 local high, low = 0x1234ab, 0xcd330e
 
 function guards.random(...)
-    -- The multiplier is 0x5deece66d: 0x5de and 0xece66d.
+    -- The multiplier 0x5deece66d is split into the halves 0x5de and 0xece66d.
     local product = low * 0xece66d + 11
     high = (high * 0xece66d + low * 0x5de + floor(product / 2 ^ 24)) % 2 ^ 24
     low = product % 2 ^ 24
@@ -53,15 +53,16 @@ function guards.randomseed(...)
     high, low = floor(seed / 2 ^ 8), seed % 2 ^ 8 * 2 ^ 16 + 0x330e
 end
 
--- Functions of Lua are called by pcall, which leaves the position and the name out of their errors.
+-- Return the results of a standard function that was called through pcall, or raise its error
+-- again. pcall leaves the position and the function's name out of the error, so add them here.
 
 local function finish(name, succeeded, ...)
     if succeeded then
         return ...
     end
     local problem = ...
-    -- "bad argument ...", "cannot change ...", "reader function ...", "too many ...",
-    -- "wrong number ...".
+    -- Match Lua's own errors: "bad argument ...", "cannot change ...", "reader function ...", "too
+    -- many ..." and "wrong number ...".
     if type(problem) == "string" and problem:find("^[bcrtw][^:]+$") then
         checks.fail((problem:gsub("'%?'", "'" .. name .. "'", 1)))
     end
@@ -112,13 +113,13 @@ function guards.unpacking(original)
     end
 end
 
--- The first words of the errors of pattern matching.
+-- The first two words of each error that pattern matching can raise.
 local MATCH_ERRORS = {
     ["bad argument"] = true, ["invalid capture"] = true, ["invalid pattern"] = true,
     ["invalid replacement"] = true, ["malformed pattern"] = true, ["too many"] = true,
     ["unbalanced pattern"] = true, ["unfinished capture"] = true,
 }
-local MATCH_FRAME = 256 -- As in seal.c.
+local MATCH_FRAME = 256 -- bytes of C stack per level of pattern matching, as in seal.c
 
 local function finish_match(name, succeeded, ...)
     if succeeded then
@@ -131,7 +132,8 @@ local function finish_match(name, succeeded, ...)
     error(problem, 0)
 end
 
--- Lua itself limits the C stack that is in use already, to 200 calls.
+-- Wrap a pattern function so that it rejects patterns that could overflow the C stack. The stack
+-- that is already in use is not checked, because Lua itself limits nested C calls to 200.
 function guards.matching(original, has_plain_mode, name)
     return function(...)
         local _, pattern, _, is_plain = ...

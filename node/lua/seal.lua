@@ -1,10 +1,12 @@
 -- The globals of scripts, and read-only tables.
 --
--- Redis marks tables as read-only inside Lua. Lua from lupa has no such mark. So scripts see a
--- view: an empty table whose metatable leads to the real one. Lua's functions that ignore
--- metatables are replaced by guarded ones (seal.c, or portable.lua), which know the views.
+-- Redis marks tables as read-only inside its Lua interpreter. lupa's Lua has no such mark, so
+-- scripts see a view: an empty table whose metatable leads to the real table. The standard
+-- functions that ignore metatables are replaced by wrappers (seal.c or portable.lua) that recognize
+-- views.
 --
--- The argument has the libraries and the functions that guard. Returns protect_strictly and seal.
+-- The argument is a table with the libraries and the factories for these wrappers. This file
+-- returns protect_strictly and seal.
 
 local guards = ...
 local error, pairs, setfenv, setmetatable, type = error, pairs, setfenv, setmetatable, type
@@ -12,19 +14,19 @@ local byte, match = string.byte, string.match
 local load, loadstring, next, unpack = load, loadstring, next, unpack
 local string_metatable = getmetatable("")
 
--- What remains of Lua's own globals. Redis has the same list.
+-- The standard Lua globals that scripts may use. Redis has the same list.
 local PERMITTED = {
     "_VERSION", "assert", "collectgarbage", "coroutine", "error", "gcinfo", "ipairs", "math",
     "rawequal", "select", "string", "table", "tonumber", "tostring", "type", "unpack", "xpcall",
 }
 
-local views = setmetatable({}, { __mode = "k" }) -- Each view's real table.
+local views = setmetatable({}, { __mode = "k" }) -- Maps each view to its real table.
 
 local function refuse()
     error("Attempt to modify a readonly table", 2)
 end
 
--- Return a read-only view of a table. Tables in it remain as they are.
+-- Return a read-only view of a table. Nested tables are not protected.
 local function protect(real)
     local view = setmetatable({}, { __index = real, __newindex = refuse, __metatable = false })
     views[view] = real
@@ -43,11 +45,12 @@ local function protect_strictly(real)
     return protect(setmetatable(real, { __index = miss }))
 end
 
--- Compiled functions could corrupt memory. A space before one makes the parser read it as text, and
--- refuse it as Redis does.
+-- Rewrite the arguments of loadstring. Precompiled bytecode could corrupt memory, so prefix it with
+-- a space. The parser then reads it as source code and rejects it, as Redis does.
 --
--- Lua's parser keeps the chunk's name only by its address. So the name is always an argument that is
--- on the stack meanwhile, and without "\0", from where on Lua would make another string of it.
+-- Lua's parser keeps only the address of the chunk's name. So always pass the name as an argument,
+-- which stays on the stack during parsing. Truncate the name at "\0", because Lua would otherwise
+-- create a separate, truncated string.
 local function loadable_text(...)
     local text, name = ...
     if type(text) ~= "string" then
@@ -86,9 +89,10 @@ local function loadable_reader(...)
     end, name
 end
 
--- Remove the globals. Functions that the new `loadstring` compiles get a view of those that scripts
--- may use, with those of `additions`. Tables among them become read-only. Returns the real globals,
--- which the caller may change at any time.
+-- Remove the runtime's globals, and build the globals of scripts: the permitted standard globals
+-- plus `additions`, with every table among them made read-only. Functions that the new `loadstring`
+-- compiles get a read-only view of these globals. Return the real table of globals, which the
+-- caller may change at any time.
 local function seal(additions)
     local globals = {}
     for _, name in pairs(PERMITTED) do
@@ -129,7 +133,7 @@ local function seal(additions)
     globals.load = guards.compiling(load, loadable_reader, view, "load")
     globals.loadstring = guards.compiling(loadstring, loadable_text, view, "loadstring")
     -- lupa looks for a global `debug` before each call, and an error there would end the process.
-    -- So the runtime's own globals are not the view, but nothing.
+    -- So the runtime's own globals are an empty table rather than the view.
     setfenv(0, {})
     return globals
 end

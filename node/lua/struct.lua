@@ -8,7 +8,7 @@ local SIZES = { b = 1, B = 1, x = 1, h = 2, H = 2, f = 4, l = 8, L = 8, T = 8, d
 local SIGNED = { b = true, h = true, l = true, i = true }
 local UNSIGNED = { B = true, H = true, L = true, T = true, I = true }
 
--- Each state of a format: its text, the next position, the order of bytes, the alignment.
+-- Return the state for parsing a format: its text, next position, byte order and alignment.
 local function open_format(...)
     local text = checks.string(1, ...)
     return { text = text:match("^%Z*"), next = 1, big_endian = false, alignment = 1 }
@@ -57,7 +57,7 @@ local function intersect(first, second)
     return common
 end
 
--- Return how many bytes come between a position and an option.
+-- Return the padding that aligns an option at a position.
 local function get_padding(format, position, option, size)
     if size == 0 or option == "c" then
         return 0
@@ -82,8 +82,8 @@ local function apply_control(format, option)
     end
 end
 
--- Return the halves of a number's integer, as a conversion in C on x86-64 does, also if it does not
--- fit.
+-- Convert a number to a 64-bit integer as C does on x86-64, even if it is out of range, and return
+-- the two halves.
 local function to_halves(value)
     if value < 0 or value ~= value then
         value = value >= -2 ^ 63 and -floor(-value) or -2 ^ 63
@@ -105,7 +105,7 @@ function struct.pack(...)
     local arguments, given = { ... }, select("#", ...)
     local function take(check)
         argument = argument + 1
-        -- A missing argument is nil, not "no value".
+        -- Report a missing argument as nil rather than "no value", as the C version does.
         return check(argument - 1, unpack(arguments, 1, math.max(given, argument - 1)))
     end
     for option, size in read_option, format do

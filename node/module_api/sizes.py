@@ -10,9 +10,11 @@ from itertools import islice
 from typing import Final
 
 MAX_SAMPLES: Final = 8
-"""The elements of a container that stand for all of them, as in MEMORY USAGE."""
+"""How many elements of a container are sampled to estimate its size, as in MEMORY USAGE."""
 MAX_OBJECTS: Final = 512
-"""Bounds the time of an estimate, which is made after every change."""
+"""The maximum number of objects that one size estimate visits. This bounds the time of the
+estimate, which is made after every change.
+"""
 
 
 def estimate_memory(value: object) -> int:

@@ -11,7 +11,7 @@
 #include "types/bitmap.h"
 #include "types/hyperloglog.h"
 
-/* checksum(data, crc) */
+/* checksum(data, crc): update a CRC-64 with more data. */
 static PyObject *
 bits_checksum(PyObject *Py_UNUSED(module), PyObject *args)
 {
@@ -40,7 +40,9 @@ bits_is_decimal(PyObject *text)
     return digits && at == begin + Py_SIZE(text);
 }
 
-/* add_decimals(a, b) */
+/* add_decimals(a, b): add two decimal strings as long doubles, and return the sum as a string.
+   Return None if either string is not a short decimal, or if the platform or the locale is
+   unsuitable. */
 static PyObject *
 bits_add_decimals(PyObject *Py_UNUSED(module), PyObject *const *args, Py_ssize_t nargs)
 {
@@ -74,7 +76,8 @@ bits_compare_weighted(const void *one, const void *other)
     return slice_compare(slice_of(a->element), slice_of(b->element));
 }
 
-/* sort_by_weight(elements, weights) */
+/* sort_by_weight(elements, weights): sort a list of bytes in place, by weight and then by value.
+   `weights` holds one little-endian double for each element. */
 static PyObject *
 bits_sort_by_weight(PyObject *Py_UNUSED(module), PyObject *args)
 {

@@ -25,7 +25,7 @@ PyInit_containers(void)
     static PyTypeObject *const types[] = {
         &fields_type,  &members_type,  &scores_type, &score_map_type,
         &ranking_type, &elements_type, NULL};
-    /* The key table packs and unpacks small containers through these. */
+    /* The key table packs and unpacks small containers through these codecs. */
     static PackedCodec codecs[PACKED_KINDS];
     codecs[PACKED_HASH] = fields_codec;
     codecs[PACKED_SET] = set_codec;

@@ -1,5 +1,6 @@
 /* The extension `heap`: installs the allocator (memory/slabs.h), and moves and copies the Python
-   objects that values consist of. heap.pyi documents the functions, and what a layout is. */
+   objects that values consist of. heap.pyi documents the functions, and explains the layouts of
+   classes. */
 
 #include "base/platform.h"
 
@@ -13,9 +14,10 @@
 #define HEAP_MAX_ALIASES 256
 
 static PyObject *heap_layouts;
-static size_t heap_hits, heap_misses; /* blocks that were moved, and that were not */
+static size_t heap_hits, heap_misses; /* how many visited blocks were moved, and not moved */
 
-/* Return a borrowed reference to the part at an offset of a layout, or NULL. */
+/* Return a borrowed reference to the object that an attribute refers to, or NULL if there is none.
+   `offset` is the attribute's item in the layout of the class (heap.pyi). */
 static PyObject *
 heap_get_part(PyObject *object, size_t offset)
 {
@@ -29,8 +31,9 @@ heap_set_part(PyObject *object, size_t offset, PyObject *part)
     *(uintptr_t *)((char *)object + (offset & ~1)) = (uintptr_t)part | (offset & 1);
 }
 
-/* Return a bitwise copy of an object of fixed size, which the collector ignores, or NULL with an
-   exception set. Only one of the two may release what they refer to. */
+/* Return a bitwise copy of a fixed-size object, or NULL with an exception set. The garbage
+   collector does not track the copy. Reference counts are not incremented, so only one of the two
+   objects may release the references that they share. */
 static PyObject *
 heap_duplicate(PyObject *object)
 {
@@ -54,7 +57,7 @@ heap_discard(PyObject *object)
         Py_DECREF(type);
 }
 
-/* Moving. */
+/* Moving objects for defragmentation. */
 
 static int
 heap_is_sparse(const void *address)
@@ -75,7 +78,8 @@ heap_move_block(void *block, size_t size)
     return other;
 }
 
-/* Return the address of an object after moving it, if the caller has its only reference. */
+/* Move an object out of a sparse slab if the caller has its only reference. Return the object's
+   current address. */
 static PyObject *
 heap_move(PyObject *object)
 {
@@ -86,7 +90,7 @@ heap_move(PyObject *object)
     PyListObject *list = (PyListObject *)object;
     if (PyList_CheckExact(object))
         list->ob_item = heap_move_block(list->ob_item, list->allocated * sizeof(PyObject *));
-#if PY_VERSION_HEX < 0x030F0000 /* From then on, the buffer is an object. */
+#if PY_VERSION_HEX < 0x030F0000 /* From Python 3.15 on, a bytearray's buffer is an object. */
     PyByteArrayObject *array = (PyByteArrayObject *)object;
     if (PyByteArray_CheckExact(object) && array->ob_start == array->ob_bytes)
         array->ob_start = array->ob_bytes = heap_move_block(array->ob_bytes, array->ob_alloc);
@@ -124,23 +128,24 @@ heap_move_part(PyObject *Py_UNUSED(module), PyObject *args)
     return Py_NewRef(part == NULL ? Py_None : part);
 }
 
-/* Copying. */
+/* Copying values in a forked child. */
 
-/* Return a new reference to an object that shares the blocks of a container. The last reference
-   stays here, so that its destructor never runs. */
+/* Return a new reference to an alias: an object that shares the blocks of a container. `aliases`
+   keeps the last reference to it, so that its destructor never runs. */
 static PyObject *
 heap_alias(PyObject *container)
 {
     static PyObject *aliases[HEAP_MAX_ALIASES];
     static size_t last;
     PyObject **alias = &aliases[++last % HEAP_MAX_ALIASES];
-    if (*alias != NULL && Py_REFCNT(*alias) == 1) /* Otherwise it is left until the child exits. */
+    /* Free the oldest alias. If it is still in use, leak it until the child exits. */
+    if (*alias != NULL && Py_REFCNT(*alias) == 1)
         heap_discard(*alias);
     return Py_XNewRef(*alias = heap_duplicate(container));
 }
 
-/* Return a deep copy, and subtract its size from `*room`. Return NULL, without an exception, as
-   soon as that is negative. */
+/* Return a deep copy of an object, and subtract its size from the budget `*room`. Return NULL,
+   without an exception, as soon as the budget is exceeded. */
 static PyObject *
 heap_copy_within(PyObject *object, Py_ssize_t *room)
 {

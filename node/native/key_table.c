@@ -88,8 +88,8 @@ key_table_find_many(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
     PyObject *found = PyList_New(total > 1 ? total - 1 : 0);
     if (found == NULL)
         return NULL;
-    /* Looking up many keys is bound by cache misses. So each step is a short loop over several
-       keys, which lets the processor overlap their misses. */
+    /* Looking up many keys is dominated by cache misses. So each step of the lookup is a short loop
+       over a batch of keys, which lets the processor overlap their misses. */
     while (at < total) {
         Entry *entries[TABLE_BATCH_KEYS];
         Py_hash_t hashes[TABLE_BATCH_KEYS];
@@ -133,7 +133,8 @@ key_table_find_many(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
     return found;
 }
 
-/* Prefetch what MSET needs. Every second argument is a key, starting with the second. */
+/* Prefetch the slots and entries for the keys of an MSET, which are at the odd indexes of
+   `argv`. */
 static PyObject *
 key_table_prefetch_keys(KeyTable *self, PyObject *argv)
 {
@@ -176,7 +177,7 @@ key_table_prefetch_requests(KeyTable *self, PyObject *const *args, Py_ssize_t na
         return NULL;
     }
     if (self->count == 0)
-        Py_RETURN_NONE; /* as always in a router */
+        Py_RETURN_NONE; /* A router's table is always empty. */
     Py_hash_t hashes[TABLE_BATCH_KEYS];
     Entry *entries[TABLE_BATCH_KEYS];
     int found = 0;
@@ -198,7 +199,8 @@ key_table_prefetch_requests(KeyTable *self, PyObject *const *args, Py_ssize_t na
     }
     for (int i = 0; i < found; i++)
         key_table_prefetch_entry(entries[i] = self->slots[table_slot_index(self, hashes[i])]);
-    /* Each round follows all chains one step, to the entries that the last round has requested. */
+    /* Each round advances one step along every chain, and reads the entries that the previous round
+       prefetched. */
     for (int round = 0; round < 3; round++)
         for (int i = 0; i < found; i++) {
             Entry *entry = entries[i];
@@ -328,7 +330,7 @@ key_table_take(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
         value = entry_load_value(entry);
     if (value == NULL)
         return NULL;
-    link = table_find(self, key); /* Unpacking has run Python code. */
+    link = table_find(self, key); /* Unpacking may have run Python code, which invalidates links. */
     if (*link != entry) {
         Py_DECREF(value);
         Py_RETURN_NONE;
@@ -521,7 +523,8 @@ module_sum_memory(PyObject *Py_UNUSED(module), PyObject *tables)
             total += ((KeyTable *)table)->memory;
             continue;
         }
-        PyObject *number = PyObject_GetAttrString(table, "memory"); /* of the fallback */
+        /* The table is an instance of the Python fallback. */
+        PyObject *number = PyObject_GetAttrString(table, "memory");
         Py_ssize_t memory;
         int ok = number != NULL && py_read_ssize(number, &memory);
         Py_XDECREF(number);

@@ -2,7 +2,7 @@
 
    This file is both a Python module and a Lua library. sandbox.py imports it and calls connect().
    Then Lua loads the same file and calls luaopen_libraries(). lua_libraries.pyi documents the
-   interface for Python, and lua/seal.lua the one for Lua. */
+   interface for Python, and lua/seal.lua the interface for Lua. */
 
 #include "base/platform.h"
 

@@ -1,5 +1,5 @@
-/* The extension `scanner`: the work on the bytes of every request. It splits what clients send,
-   encodes replies and requests, and finds the slot of a key.
+/* The extension `scanner`: byte-level work that every request needs. It parses the input of clients
+   into requests, encodes replies and requests, and computes the slot of a key.
 
    scanner.pyi documents the functions and names their fallbacks. */
 

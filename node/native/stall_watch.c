@@ -1,8 +1,9 @@
-/* The extension `stall_watch`: a thread that notices when the server's own thread is held up.
+/* The extension `stall_watch`: a thread that notices when the server's main thread is stalled.
    system/stall_watch.py documents it and has the fallback.
 
-   A long command never releases the GIL, so this thread uses nothing of Python. Between `start` and
-   `stop` it reads only the atomic fields of its StallWatch, and those that `start` has set. */
+   A long command never releases the GIL, so this thread never calls into Python. Between `start`
+   and `stop` it reads only the atomic fields of its StallWatch, and the fields that `start` has
+   set. */
 
 #include "base/platform.h"
 
@@ -19,7 +20,7 @@
 
 #include "base/pyutil.h"
 
-/* As in system/stall_watch.py. */
+/* The sampling parameters have the same values as in system/stall_watch.py. */
 #define STALL_SAMPLE_MS 200
 #define STALL_MIN_CPU_MS 100
 #define STALL_MAX_IDLE_SAMPLES 6
@@ -32,14 +33,14 @@ extern char **environ;
 typedef struct {
     PyObject_HEAD
     atomic_llong progress, stream, index;
-    pid_t owner; /* the process in which the thread runs; 0: there is no thread */
+    pid_t owner; /* the process in which the thread runs, or 0 if there is no thread */
     pthread_t thread;
     int stop_pipe[2];
-    PyObject *command; /* a tuple of bytes, into which `words` point */
+    PyObject *command; /* the reporter's command line: a tuple of bytes that `words` points into */
     PyObject *greeting;
     char *words[STALL_MAX_WORDS + 1];
-    /* Only the thread uses these. */
-    pid_t reporter; /* 0: none */
+    /* Only the watching thread uses the following fields. */
+    pid_t reporter; /* the process that reports stalls, or 0 if it is not running */
     int reporter_input;
 } StallWatch;
 
@@ -73,7 +74,8 @@ stall_end_reporter(StallWatch *watch)
     }
 }
 
-/* A reporter that has ended or stopped reading is replaced at the next sample. */
+/* Write to the reporter process. If it has exited or stopped reading, kill it, so that the next
+   sample of a stall starts a new reporter. */
 static void
 stall_write(StallWatch *watch, const char *data, Py_ssize_t size)
 {
@@ -90,7 +92,7 @@ stall_start_reporter(StallWatch *watch)
     posix_spawn_file_actions_t actions;
     posix_spawn_file_actions_init(&actions);
     posix_spawn_file_actions_adddup2(&actions, ends[0], STDIN_FILENO);
-    /* It inherits this thread's blocked signals, and ends with its input. */
+    /* The reporter inherits this thread's blocked signals, and exits when its input is closed. */
     if (posix_spawn(&watch->reporter, watch->words[0], &actions, NULL, watch->words, environ)) {
         watch->reporter = 0;
         close(ends[1]);
@@ -170,7 +172,8 @@ stall_start(StallWatch *watch, PyObject *args)
         return PyErr_SetFromErrno(PyExc_OSError);
     sigset_t all, before;
     sigfillset(&all);
-    pthread_sigmask(SIG_SETMASK, &all, &before); /* signals must interrupt the server's thread */
+    /* Block all signals in the new thread, because they must interrupt the server's thread. */
+    pthread_sigmask(SIG_SETMASK, &all, &before);
     int error = pthread_create(&watch->thread, NULL, stall_run, watch);
     pthread_sigmask(SIG_SETMASK, &before, NULL);
     if (error) {

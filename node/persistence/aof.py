@@ -68,7 +68,7 @@ REWRITE_LIMIT_FAILURES: Final = 3
 MAX_REWRITE_DELAY_MINUTES: Final = 60
 
 TIMESTAMP_DIRECTIVES: Final = ("aof-timestamp-enabled", "sync-replication")
-"""Each of these has the log's batches dated."""
+"""If any of these directives is enabled, the batches in the AOF get timestamps."""
 
 # How long `delay_base` may postpone the installation of a new base. An automatic rewrite gets more
 # time, because no operator is waiting for its end.

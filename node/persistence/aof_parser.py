@@ -28,7 +28,7 @@ from sentrio.node.protocol.resp import (
 )
 
 _CACHED_NUMBERS: Final = 1000
-"""Effectively unlimited: `proto-max-bulk-len` does not apply to the log."""
+"""The counts and lengths below this number are parsed by a lookup in `_HEADERS`."""
 MAX_HEADER_BYTES: Final = 128
 """The limit for the line that starts a request or an argument."""
 
@@ -48,8 +48,9 @@ take_batches: Final[Callable[[bytes, int, list[list[bytes]], list[int], int], tu
 )
 """Verify any number of small batches from ``data[at]`` on, and append their requests and ends.
 
-``offset`` is that of the data in the file. Return the position at which that has stopped, which may
-be within a verified batch, and the bytes of the headers. The parser handles all that is left."""
+``offset`` is the file offset of ``data``. Return the position at which parsing stopped, which may
+be inside a verified batch, and the total size of the batch headers. The parser handles the rest.
+"""
 
 
 class AofParser:

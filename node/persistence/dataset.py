@@ -24,7 +24,7 @@ AUTOSYNC_BYTES: Final = 4 << 20
 """Bytes between two incremental syncs of a file (REDIS_AUTOSYNC_BYTES)."""
 
 PROGRESS_INTERVAL_KEYS: Final = 32
-"""Keys between two reports of progress."""
+"""The number of keys between two progress reports."""
 
 
 class DatasetError(Exception):

@@ -198,7 +198,7 @@ class ClientAddresses:
 
 
 UNIFORM: Final = ClientAddresses("", "", 0, 0, ())
-"""Nothing is announced: all clients use the address that other servers use."""
+"""The default, with no announced addresses: all clients use the address that other servers use."""
 
 
 def parse_addresses(text: str) -> ClientAddresses:

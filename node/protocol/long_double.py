@@ -35,11 +35,14 @@ HEXADECIMAL: Final = re.compile(
 INFINITIES: Final = frozenset((b"inf", b"infinity"))
 MIN_MAGNITUDE: Final = -4960
 MAX_MAGNITUDE: Final = 4940
-"""Powers of ten outside these bounds are certainly out of range; the others are decided by
-rounding."""
+"""A number whose power of ten is outside MIN_MAGNITUDE to MAX_MAGNITUDE is certainly out of range.
+Within these bounds, rounding decides.
+"""
 
 EXPONENT_CLAMP: Final = 100_000
-"""An exponent so large that no mantissa that fits into a text can compensate for it."""
+"""Parsed exponents are clamped to this value. It is so large that no mantissa of an accepted length
+can bring the number back into range.
+"""
 
 SCALE: Final = 10**17
 SPLIT_THRESHOLD: Final = 10**4000

@@ -218,8 +218,10 @@ MAX_PLAIN_INTEGER: Final = 4611686018427387904.0
 """Whole numbers up to 2**62 print all their digits."""
 
 MAX_SHORT_DECIMAL: Final = 4e9
-"""Below this, doubles are less than a millionth apart. So if six decimals give a double exactly, no
-other six do, and no fewer. That covers prices and Unix times without a search for the digits."""
+"""Below this value, adjacent doubles are less than a millionth apart. So if a number with six
+decimal places converts exactly to a double, it is the only such number, and no shorter one exists.
+Prices and Unix times can thus be formatted without searching for the shortest digits.
+"""
 
 
 def format_double(number: float) -> bytes:

@@ -28,7 +28,9 @@ the empty one stands for `*`."""
 ANY: Final = bytes(range(256))
 
 NOTHING: Final = b"\x00\x00"
-"""Allows no byte. Its length distinguishes it from STAR and from a class with one byte."""
+"""The pattern element that matches no byte. Its length distinguishes it from STAR and from a class
+with one byte.
+"""
 
 MAX_STARS: Final = 1000
 """A pattern with more separate `*` before its last byte matches nothing (Redis's nesting limit)."""

@@ -398,9 +398,10 @@ form."""
 take_requests_with_ends: Final[Callable[[bytes, int, list[list[bytes]], list[int], int], int]] = (
     choose_version("take_requests_with_ends", scan_requests_with_ends)
 )
-"""Do the same as `take_requests`, and append the end of each request to a further list.
+"""Parse requests like `take_requests`, and also append each request's end offset to a second list.
 
-The last argument is the offset of the data."""
+The last argument is the offset at which the data begins.
+"""
 
 
 LARGE_ARGUMENT_BYTES: Final = 16 * 1024

@@ -17,7 +17,9 @@ CHUNK_ELEMENTS: Final = 512
 """The number of elements of a large value that a codec writes before it yields."""
 
 CHUNK_BYTES: Final = 16384
-"""The same in bytes, for values whose elements differ much in size."""
+"""The number of bytes that a codec writes before it yields, for values whose elements vary widely
+in size.
+"""
 
 
 class ValueReader:

@@ -24,7 +24,9 @@ VALKEY_VERSION: Final = 80
 """The version that Valkey 9 writes. Its types up to STREAM_3 are those of Redis."""
 MIN_CHECKSUM_VERSION: Final = 5
 CHECKSUM_FIELD: Final = b"has-checksum"
-"""An auxiliary field. A checksum of 0 in a file with it is damage, and does not mean "none"."""
+"""The auxiliary field that marks a file as checksummed. In such a file, a checksum of 0 indicates
+damage instead of a disabled checksum.
+"""
 
 # Opcodes.
 SLOT_INFO: Final = 244
@@ -71,7 +73,7 @@ STREAM_5: Final = 27  # Redis 8.8
 MAX_TYPE: Final = 27
 FIRST_OPCODE: Final = 64  # no type is this high, and no other record this low
 VALKEY_HASH: Final = 22
-"""Fields with deadlines in Valkey, where the number has another meaning than in Redis."""
+"""Valkey's type for a hash with field TTLs. Redis uses the same number for another type."""
 HASH_DEADLINES: Final = 64
 """The reader's internal number for VALKEY_HASH. It never appears in a file."""
 

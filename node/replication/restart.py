@@ -34,9 +34,13 @@ SECOND_NS: Final = 1_000_000_000
 RECONNECT_NS: Final = 2 * SECOND_NS
 """How long replicas get to reconnect: twice their longest delay between two attempts."""
 CLAIM_VALIDITY_NS: Final = 10 * SECOND_NS
-"""How long a claim holds unless it is repeated. The replica may be gone for good."""
+"""How long a replica's claim to have more data stays valid unless it is repeated. The claim expires
+because the replica may be gone for good.
+"""
 ESTABLISHED_NS: Final = 60 * SECOND_NS
-"""After this uptime, a master that has accepted writes ignores the claims of returning replicas."""
+"""After this uptime, a master that has accepted writes ignores returning replicas that claim to
+have more data.
+"""
 
 # Of all errors, most client libraries retry after this one.
 WITHHELD: Final = Error(

@@ -23,7 +23,9 @@ if TYPE_CHECKING:
     from sentrio.node.system.log import Log
 
 RECENT_NS: Final = 300_000_000_000
-"""How long after the link broke a claim is recent. It includes the time for the master to load."""
+"""For how long after losing its link a replica still claims that it has more data than its master.
+This includes the time that the master needs to load its data.
+"""
 
 
 class Safeguard:

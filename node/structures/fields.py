@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from sentrio.node.native.containers import Fields, Members, ScoreMap
 
 ALL_BUCKETS: Final = -1
-"""Stands for all buckets."""
+"""The bucket number that selects the fields of all buckets instead of a single bucket."""
 
 
 class PlainFields:

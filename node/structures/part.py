@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 MAX_PART_BYTES: Final = 64 * 1024
-"""About how large a part is, unless a single element is larger."""
+"""The approximate size limit of one part of a value. A single larger element exceeds the limit."""
 
 
 class Part:

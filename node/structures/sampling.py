@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from sentrio.node.native.containers import Fields, Members, ScoreMap
 
 SHUFFLE_RATIO: Final = 10
-"""To draw a tenth of the elements or more, it is faster to make objects of all of them first."""
+"""When at least a tenth of the elements are drawn, it is faster to list all elements first."""
 
 
 def random_name(elements: Fields | Members | ScoreMap, rng: Random) -> bytes:

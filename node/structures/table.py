@@ -71,7 +71,7 @@ ENTRY_BYTES: Final = 41
 """The average memory of an entry, without its key and value."""
 
 SLOT_BYTES: Final = 12
-"""The memory of a bucket beside its dict: its items in the list and among the counts."""
+"""The memory of a bucket apart from its dict: its entries in the bucket list and in the counts."""
 
 POSITION_BITS: Final = 32  # few enough that a router can add its own bits to a cursor
 POSITION_COUNT: Final = 1 << POSITION_BITS

@@ -14,7 +14,7 @@ from typing import Final, Protocol
 SHIFT_VARIABLE: Final = "SENTRIO_CLOCK_SHIFT"
 """The environment variable that names the file of a ShiftedClock."""
 SHIFT_READ_INTERVAL_NS: Final = 20_000_000
-"""Nanoseconds between two reads of that file."""
+"""The interval at which a ShiftedClock rereads the file that holds its shift."""
 
 # Only Linux needs a clock of its own for this. On macOS, CLOCK_MONOTONIC goes on during sleep.
 _read_boottime = partial(time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))

@@ -137,12 +137,12 @@ MEMORY: Final = [
     _gauge(
         "allocator_resident",
         "allocator_resident_bytes",
-        "Size of its slabs and of its resident free pages.",
+        "Size of the allocator's slabs and resident free pages.",
     ),
-    _gauge("allocator_frag_ratio", "", "Ratio of the slabs' size to that of the blocks in use."),
-    _gauge("allocator_frag_bytes", "", "Size of the free blocks in the slabs."),
+    _gauge("allocator_frag_ratio", "", "Ratio of the allocator's slabs to its blocks in use."),
+    _gauge("allocator_frag_bytes", "", "Size of the free blocks in the allocator's slabs."),
     _gauge("allocator_rss_ratio", "", "Ratio of the allocator's resident pages to its slabs."),
-    _gauge("allocator_rss_bytes", "", "Size of the free pages that are still resident."),
+    _gauge("allocator_rss_bytes", "", "Size of the allocator's resident free pages."),
     _gauge("used_memory_lua", "memory_used_lua_bytes", "Lua's memory for scripts."),
     _gauge("used_memory_vm_eval", "memory_used_vm_eval_bytes", "Lua's memory for scripts."),
     _gauge(
@@ -170,7 +170,7 @@ MEMORY: Final = [
     _gauge("mem_cluster_links", "mem_cluster_links_bytes", "Memory of the cluster bus's buffers."),
     _gauge("router_mem_clients", "router_mem_clients_bytes", "Memory of a router's clients."),
     _gauge("router_links", "", "Connections of a router to nodes."),
-    _gauge("router_mem_links", "router_mem_links_bytes", "Memory of these connections' buffers."),
+    _gauge("router_mem_links", "router_mem_links_bytes", "Buffer memory of a router's node links."),
     _gauge(
         "mem_not_counted_for_evict",
         "mem_not_counted_for_eviction_bytes",
@@ -185,9 +185,11 @@ MEMORY: Final = [
     _gauge("lazyfreed_objects", "", "Values freed in the background."),
     _gauge("active_defrag_running", "", "Effort of the running defragmentation in percent, or 0."),
     _gauge("active_defrag_hits", "defrag_hits", "Blocks that defragmentation has moved."),
-    _gauge("active_defrag_misses", "defrag_misses", "Blocks that it has left in place."),
-    _gauge("active_defrag_key_hits", "defrag_key_hits", "Keys that it has moved."),
-    _gauge("active_defrag_key_misses", "defrag_key_misses", "Keys that it has left in place."),
+    _gauge("active_defrag_misses", "defrag_misses", "Blocks that defragmentation left in place."),
+    _gauge("active_defrag_key_hits", "defrag_key_hits", "Keys that defragmentation has moved."),
+    _gauge(
+        "active_defrag_key_misses", "defrag_key_misses", "Keys that defragmentation left in place."
+    ),
     _gauge(
         "mem_replication_backlog",
         "mem_replication_backlog_bytes",
@@ -348,7 +350,7 @@ TRAFFIC: Final = [
     _gauge("acl_access_denied_key", "", "Requests denied because of their keys."),
     _gauge("acl_access_denied_channel", "", "Requests denied because of their channels."),
     _gauge("tracking_total_keys", "", "Keys that clients may have in their caches."),
-    _gauge("tracking_total_items", "", "The same, once for each of these clients."),
+    _gauge("tracking_total_items", "", "Tracked keys, counted once per tracking client."),
     _gauge("tracking_total_prefixes", "", "Prefixes of keys that clients follow (BCAST)."),
     _gauge("pubsub_channels", "", "Channels with subscribers."),
     _gauge("pubsub_patterns", "", "Patterns with subscribers."),
@@ -491,7 +493,7 @@ SYNC_REPLICATION: Final = [
     _gauge("sync_replicas", "", "Replicas in the in-sync set."),
     _gauge("sync_async_replicas", "", "Connected replicas that cannot join the in-sync set."),
     _gauge("sync_sentinels", "", "Sentinels that store the in-sync set."),
-    _gauge("sync_sentinels_ok", "", "Those of them that answer this node."),
+    _gauge("sync_sentinels_ok", "", "Sentinels that store the in-sync set and answer this node."),
     _gauge("sync_waiting_replies", "", "Batches of replies that wait for their confirmation."),
     _counter(
         "sync_unconfirmed_replies",
@@ -513,7 +515,7 @@ SCRUB: Final = [
         "scrub_divergences_total",
         "Times that this replica's data were found to differ from its master's.",
     ),
-    _gauge("scrub_last_finding_seconds_ago", "", "Age of the last finding. Absent without one."),
+    _gauge("scrub_last_finding_seconds_ago", "", "Age of the scrub's last finding, if it has any."),
     _counter(
         "aof_fsync_stalls",
         "aof_fsync_stalls_total",

@@ -18,7 +18,7 @@ from sentrio.testing.access import Access
 from sentrio.testing.ports import HOST
 
 PAUSE: Final = 0.05
-"""Seconds between two attempts."""
+"""Seconds between a client's retries."""
 ATTEMPTS: Final = 600
 """The retry limit of sentinel and cluster clients: enough for a failover on a slow
 machine.
@@ -26,7 +26,9 @@ machine.
 
 _IS_OLD: Final = int(redis.__version__.partition(".")[0]) < 6
 _OLDER: Final = {"cluster_error_retry_attempts": ATTEMPTS} if _IS_OLD else {}
-"""Before redis-py 6, ``retry`` did not apply to whole clusters."""
+"""The extra retry option for redis-py before version 6, where ``retry`` did not apply to the
+cluster as a whole.
+"""
 
 
 class MasterConnection(redis.sentinel.SentinelManagedConnection):

@@ -54,9 +54,9 @@ milliseconds. Tests wait for both; the defaults are up to 10 seconds.
 MAX_DISCONNECTIONS: Final = 3
 """How many times `empty` retries because a connection was closed."""
 REPLICA_TIMEOUT_MS: Final = 1000
-"""How long replicas may take to apply what an emptied master has sent them."""
+"""How long `empty` waits for replicas to apply their master's flush."""
 SYNC_AT_ONCE: Final = ("--repl-diskless-sync-delay", "0")
-"""By default, a master waits for more replicas before it sends them its data."""
+"""Makes a master start a full sync immediately. By default, it waits for more replicas first."""
 FIXTURE_DIRECTIVES: Final[Directives] = {
     # A killed server must not lose data. The kernel keeps what the process has written.
     "appendonly": True,
@@ -67,7 +67,7 @@ FIXTURE_DIRECTIVES: Final[Directives] = {
 SETTINGS: Final = ("CONFIG", "GET", "*")
 USERS: Final = ("ACL", "LIST")
 VARYING: Final = frozenset(("slaveof", "replicaof"))
-"""Directives that change with the topology, not by the test."""
+"""Directives that `empty` does not restore, because failovers change them."""
 
 
 class ServerGroup(FaultTarget, Generic[N]):
@@ -110,7 +110,7 @@ class ServerGroup(FaultTarget, Generic[N]):
     ) -> None:
         self.directives = dict(directives or {})
         self.access = Access(password)
-        """How clients reach the servers."""
+        """The password and the CA certificate that clients need to connect to the servers."""
         self.tls = tls
         self.engine = engine
         self.sync_replication = sync_replication

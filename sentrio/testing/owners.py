@@ -33,7 +33,8 @@ _PORTS: Final = struct.Struct("!HH")
 _NO_COOKIE: Final = struct.pack("=III", 0, 0xFFFFFFFF, 0xFFFFFFFF)
 _FOUND: Final = struct.pack("=H", _SOCK_DIAG_BY_FAMILY)
 _INODE_AT: Final = 84
-"""Offset of the inode in an answer: after the header, the addresses and four numbers."""
+"""The offset of the inode in a sock_diag reply: after the header, the addresses and four numbers.
+"""
 
 
 class NoOwners(Exception):

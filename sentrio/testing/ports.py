@@ -23,7 +23,9 @@ from typing import Final
 HOST: Final = "127.0.0.1"
 SINGLE_PORTS: Final = range(22000, 30400)
 RANGE_PORTS: Final = range(10500, 12000)
-"""The ports of ranges. They avoid SINGLE_PORTS, even at offsets of 10,000 and 20,000."""
+"""The ports that `free_port_range` picks from. They do not overlap SINGLE_PORTS, even at offsets of
+10,000 and 20,000.
+"""
 MAX_RANGE: Final = 100
 
 _reserved: dict[int, socket.socket] = {}

@@ -74,9 +74,12 @@ class ServerProcess(FaultTarget):
     """
 
     forks: ClassVar[bool] = True
-    """Whether our own servers start as forks, in a tenth of the time. They then share memory."""
+    """Whether Sentrio servers are forked from the fork server. Forks start in a tenth of the time,
+    and share memory.
+    """
     fork_servers: ClassVar[int] = 1
-    """How many fork servers take turns. The forks of each share Python's hash seed."""
+    """How many fork servers are used in rotation. All forks of one fork server share a hash seed.
+    """
 
     def __init__(
         self,

@@ -16,7 +16,7 @@ NODE: Final = (*SENTRIO, "node")
 SENTINEL: Final = (*SENTRIO, "sentinel")
 ROUTER: Final = (*SENTRIO, "router")
 EMBEDDED: Final = ("embedded",)
-"""Stands for our node in a thread of the test's process."""
+"""The pseudo command that runs a Sentrio node in a thread of the test's process."""
 ENGINE_VARIABLE: Final = "SENTRIO_ENGINE"
 
 Command = Sequence[str]

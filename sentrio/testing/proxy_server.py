@@ -39,8 +39,9 @@ HOST: Final = "127.0.0.1"
 IN: Final = select.POLLIN
 OUT: Final = select.POLLOUT
 GONE: Final = getattr(select, "EPOLLRDHUP", 0)
-"""The other end has closed its connection. Unlike IN, this says nothing of data. Where the system
-does not report it, connections that were opened during a cut and given up still reach the server.
+"""The poll event for a peer that has closed its connection. Unlike IN, it is not triggered by data.
+On systems without this event, a connection that was opened and abandoned during a cut still reaches
+the server.
 """
 
 CHUNK_BYTES: Final = 256 * 1024
@@ -68,7 +69,7 @@ Closable = socket.socket | IO[bytes]
 Find = Callable[
     [Sequence[tuple[int, int]], Mapping[str, Iterable[int]]], dict[tuple[int, int], set[str]]
 ]
-"""See `LinuxOwners.find`."""
+"""A function that maps connections to the servers that opened them, like `LinuxOwners.find`."""
 
 
 class NetworkFault:

@@ -22,7 +22,9 @@ KINDS: Final = (DIRECTIVE, USER, LIBRARY, MODULES)
 PROPOSER_BITS: Final = 32
 ENTRY_OVERHEAD_BYTES: Final = 64
 MAX_DEFINITION_BYTES: Final = 5 * 1024 * 1024
-"""Of all definitions. A sentinel rewrites them with each vote, so more would delay failovers."""
+"""The limit for the total size of all definitions. A sentinel rewrites the definitions with each
+vote, so a higher limit would delay failovers.
+"""
 MAX_TOMBSTONES: Final = 1_000  # beyond that, the oldest are dropped
 
 Key = tuple[str, bytes]

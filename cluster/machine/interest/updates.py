@@ -18,9 +18,11 @@ PATTERN: Final = 1
 WILDCARD: Final = 2
 
 Topic = tuple[int, bytes]
-"""A kind and a name."""
+"""A subscription topic, as (kind, name)."""
 EVERYTHING: Final[Topic] = (WILDCARD, b"")
-"""The node wants all messages, because its other topics are incomplete."""
+"""The wildcard topic. A node announces it to receive all messages when its list of topics is
+incomplete.
+"""
 REMOVED: Final = -1
 """The count of a topic that no longer has subscribers."""
 

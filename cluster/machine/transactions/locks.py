@@ -14,13 +14,13 @@ from typing import Final
 from sentrio.node.protocol.slots import SLOTS
 
 WHOLE_SHARD: Final = SLOTS
-"""Stands for all slots of the shard at once."""
+"""The pseudo slot whose lock covers all slots of the shard."""
 
 Locks = dict[int, bool]
-"""Slots, each with whether its lock is exclusive."""
+"""Maps each slot to whether its lock is exclusive."""
 
 RECOVERY_PREFIX: Final = b"recovery"
-"""The beginning of the ID of a transaction that takes incomplete ones back (:mod:`.rollback`)."""
+"""The ID prefix of a transaction that rolls back incomplete transactions (:mod:`.rollback`)."""
 
 
 class SlotLocks:

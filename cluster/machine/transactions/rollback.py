@@ -22,7 +22,7 @@ DEADLINE_WORDS: Final = (b"PEXPIREAT", b"PXAT", b"ABSTTL")  # by which the log l
 NEUTRAL_COMMANDS: Final = (b"DEL", b"UNLINK", b"SELECT", b"ECHO")  # they need no former value
 
 Key = tuple[int, bytes]
-"""A database's number, and a name."""
+"""A key, as (database number, key name)."""
 
 
 class CannotRollBack(Exception):

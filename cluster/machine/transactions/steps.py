@@ -149,7 +149,7 @@ class Message:
 
 
 Round = list[Message]
-"""Messages that are sent together. Their generator continues when all have replies."""
+"""Messages that are sent together. The generator that yields them resumes when all have replies."""
 Rounds = Generator[Round, None, None]
 Finish = Callable[[], bytes]
 Plan = Generator[Round, None, Finish]

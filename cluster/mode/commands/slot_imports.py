@@ -44,7 +44,7 @@ STATES: Final = {
     slot_moves.FAILED: b"failed",
     slot_moves.CANCELLED: b"canceled",
 }
-"""The closest of Redis's states for each of ours."""
+"""Maps each state of a slot move to the closest state that Redis reports."""
 
 
 class SlotImportCommands(ClusterFamily):

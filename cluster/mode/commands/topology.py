@@ -34,7 +34,9 @@ ShardMember: TypeAlias = tuple[NodeEndpoint, int, bool, int, bytes]
 """A shard's node: its endpoint, TLS port, whether it is a master, its offset and its health."""
 
 MAX_CACHED_AUDIENCES: Final = 16
-"""The maximum number of audiences with cached replies."""
+"""The maximum number of audiences with cached replies. An audience is a group of clients that are
+given the same server addresses.
+"""
 
 
 class _Replies:

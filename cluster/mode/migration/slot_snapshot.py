@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 BATCH_KEYS: Final = 256
-"""Keys between two reports of progress."""
+"""The number of keys between two progress reports."""
 
 
 class SlotSnapshot(ChildStream):

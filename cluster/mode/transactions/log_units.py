@@ -20,7 +20,7 @@ GLOBAL_COMMANDS: Final = (b"flushall", b"flushdb", b"swapdb")
 # What these do to one key does not depend on their other keys.
 INDEPENDENT_COMMANDS: Final = (b"del", b"unlink", b"mset")
 UNNAMED_KEYS: Final = STAGED_PREFIX + b"*"
-"""A source that stands for the keys which SORT finds by a pattern."""
+"""A placeholder among a write's source keys, for the keys that SORT looks up by a pattern."""
 ENTRY_PREFIX: Final = LOG_NAME + b":"
 REQUESTS_PREFIX: Final = b"%b:%b " % (COMPLETIONS, REQUESTS)
 UNCOUNTED_COMMANDS: Final = (b"select", b"publish", b"spublish")

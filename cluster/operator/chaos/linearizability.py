@@ -53,7 +53,7 @@ ANOMALIES: Final = {
     REORDERED: "operations out of order",
     PHANTOM: "values that no client wrote",
 }
-"""The kinds of anomalies, and what each counts."""
+"""Maps each kind of anomaly to its description."""
 MAX_SHOWN_VALUES: Final = 6
 
 

@@ -22,7 +22,8 @@ MIN_REFRESH_INTERVAL_SECONDS: Final = 0.1
 REFUSALS: Final = retries.list_codes(*retries.TRANSIENT, retries.READ_ONLY) | {
     *("MISCONF", "NOAUTH", "NOPERM", "NOREPLICAS", "NOSYNCREPLICAS", "OOM", "REFUSED")
 }
-"""The errors which promise that a request has no effect. UNCONFIRMED is not one of them."""
+"""The error codes that guarantee that a request had no effect. UNCONFIRMED gives no such guarantee.
+"""
 
 
 class NotExecuted(Exception):

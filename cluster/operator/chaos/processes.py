@@ -48,7 +48,7 @@ LOSS: Final = ("-m", "statistic", "--mode", "random", "--probability", "0.2")
 CLOCK_JUMP_SECONDS: Final = 3600
 """Seconds by which a clock jumps ahead. It jumps back when the fault ends."""
 MAX_FILLED_DISK_BYTES: Final = 1 << 30
-"""Larger file systems are not actually filled."""
+"""The size of the largest file system that a disk fault actually fills."""
 FILL_NAME: Final = "chaos.fill"
 BLOCK: Final = bytes(1 << 20)
 EXIT_TIMEOUT_SECONDS: Final = 3.0

@@ -25,7 +25,9 @@ from sentrio.cluster.operator.chaos.schedule import DESCRIPTIONS, ClusterSize, F
 
 MAX_EXAMPLES_PER_KIND: Final = 3
 MAX_LEAD_SECONDS: Final = 0.2
-"""How long before a fault a write may have been acknowledged to be counted as lost by it."""
+"""An anomaly, such as a lost write, is still attributed to a fault that began up to this much
+later.
+"""
 ASYNCHRONOUS_HINT: Final = (
     "Replication is asynchronous, so a failover can lose writes. Set sync-replication yes, or "
     "state what you accept with --allow-lost and --allow-stale."

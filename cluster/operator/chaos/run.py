@@ -34,7 +34,9 @@ from sentrio.node.system.network import Connector
 
 OPERATION_TIMEOUT_SECONDS: Final = 1.0
 STARTED: Final = "Clients are running"
-"""What programs that inject faults themselves wait for."""
+"""The log line that signals the start of the load. Programs that inject their own faults wait for
+this line.
+"""
 BASELINE_SECONDS: Final = 2.0
 """Seconds of load before the first fault and after the last one."""
 

@@ -24,10 +24,10 @@ from sentrio.node.client.codec import Reply, Request
 
 APPEND_PROBABILITY: Final = 0.6
 MAX_APPENDS_PER_LIST: Final = 50
-"""After so many, a shard's clients go on to a new list, so that reads stay cheap."""
+"""After this many appends, a shard's clients switch to a new list, so that reads stay cheap."""
 EXTRA_TIMEOUT_SECONDS: Final = 4.0
-"""How much longer half of the clients wait, to get the replies of a master that holds them back or
-has been paused. The others go on to its successor meanwhile.
+"""The extra timeout for half of the clients, so that they get the replies of a master that delays
+them or was paused. Meanwhile, the other clients switch to the new master.
 """
 PROBE_TIMEOUT_SECONDS: Final = 0.5
 WAIT_TIMEOUT_MS: Final = 500

@@ -35,7 +35,8 @@ T = TypeVar("T")
 PROGRESS_INTERVAL_SECONDS: Final = 3.0
 """Seconds between two lines of progress."""
 PLAIN_WIDTH: Final = 200
-"""Columns without a terminal, wide enough that tables are not folded."""
+"""The output width in columns when there is no terminal. It is wide enough that tables do not wrap.
+"""
 
 
 class Display:

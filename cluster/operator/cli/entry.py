@@ -23,9 +23,11 @@ from sentrio.node.client.address import LOOPBACK, Address
 from sentrio.node.client.url import ServerUrl, parse_address_or_url
 
 URL_VARIABLE: Final = "SENTRIO_URL"
-"""Has one URL or several, separated by blanks. The first server that answers is used."""
+"""The environment variable with one or more URLs, separated by spaces. The first server that
+answers is used.
+"""
 FILE_PARAMETERS: Final = {"ssl_ca_certs": "cacert", "ssl_certfile": "cert", "ssl_keyfile": "key"}
-"""The options that redis-py's parameters in a URL stand for."""
+"""Maps redis-py's URL parameters for TLS files to the equivalent command-line options."""
 
 
 class _NoCluster(click.ClickException):

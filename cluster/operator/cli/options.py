@@ -48,7 +48,7 @@ def _parse_address(text: str) -> Address:
 
 ADDRESS: Final = ParsedType("address", _parse_address)
 DEFAULT_FOLDER: Final = Path("sentrio-cluster")
-"""The folder of `sentrio up`."""
+"""The default data folder of `sentrio up`."""
 
 
 class EntryCommand(CliCommand):

@@ -38,7 +38,9 @@ VERIFY_TIMEOUT_SECONDS: Final = 0.5
 MAX_IDLE_SECONDS: Final = 12 * 3600
 MAX_SESSIONS: Final = 1000
 FAILED_LOGIN_DELAY_SECONDS: Final = 0.5
-"""Logins take turns, so this limits the guessing of passwords to two a second."""
+"""The delay after a failed login. Logins are serialized, so this allows two password guesses a
+second.
+"""
 
 
 class Account:

@@ -19,7 +19,7 @@ REPLY_TIMEOUT_SECONDS: Final = 10.0
 MAX_OUTPUT_LINES: Final = 1000
 MAX_OUTPUT_CHARACTERS: Final = 200_000
 MAX_PROMPTS: Final = 20
-"""For each user. One more closes the one that was used least recently."""
+"""The maximum number of open prompts per user. Opening another closes the least recently used."""
 # These change who the user is, or need a connection to the browser that stays open.
 TERMINAL_ONLY: Final = frozenset(["auth", "reset", "quit", *STREAMING])
 # Servers flag these as `readonly`, but a script can block a node until someone else kills it.

@@ -28,7 +28,7 @@ from sentrio.node.client.info import parse_info
 T = TypeVar("T")
 
 MIN_AGE_SECONDS: Final = 2.0
-"""How long a report is kept although it has failed, or the deployment has changed."""
+"""How long a cached report is kept even if fetching it failed or the deployment has changed."""
 MAX_FETCH_SECONDS: Final = 60.0
 LOAD_SAMPLE_SECONDS: Final = 1.0
 KEY_PATTERN_FIELD: Final = "router_cross_shard_"  # in a router's INFO

@@ -27,7 +27,7 @@ MAX_RUN_SECONDS: Final = 1800.0
 AUDIT_INTERVAL_SECONDS: Final = 1.0
 LEDGER_ORDERS: Final = 400
 LEDGER_AUDIT_SECONDS: Final = 120.0
-"""How long a full ledger is still checked."""
+"""How long after its last write a ledger of orders is still audited."""
 TTL_SECONDS: Final = 3600
 CUSTOMERS: Final = 2000
 PRODUCTS: Final = ("lamp", "desk", "chair", "shelf", "rug", "mirror", "clock", "vase")

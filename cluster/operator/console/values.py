@@ -31,7 +31,7 @@ MAX_HASH_VALUE_BYTES: Final = 16384
 MAX_GROUPS: Final = 50
 
 Cell = bytes | int | str
-"""Data, a number, or a remark of the console."""
+"""A table cell: stored data (bytes), a number, or a remark by the console (str)."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,7 +18,9 @@ from sentrio.node.client.address import LOOPBACK
 ADDRESS_UNIT: Final = "sentrio-address.service"
 CONFIG_NAME: Final = "keepalived.conf"
 ADVERTISEMENT_SECONDS: Final = 0.5
-"""Another host takes over after less than four of these, about when the sentinels act."""
+"""The interval between VRRP advertisements. Another host takes over the address in less than four
+intervals, at about the time when the sentinels fail over.
+"""
 VIRTUAL_ROUTER_IDS: Final = 255
 
 CONFIG: Final = """\

@@ -28,7 +28,9 @@ from sentrio.cluster.operator.deploy.systemd import RELEASES, TARGET, name_unit
 
 HEALTH_TIMEOUT_SECONDS: Final = 600
 ROUTER_TIMEOUT_SECONDS: Final = 60
-"""Longer than a router waits for its successor."""
+"""How long the installer waits for a new router process to take over. This is longer than the old
+router waits for its successor.
+"""
 VISIBLE_MEMORY: Final = 0.9
 """MemTotal shows at least this fraction of the memory. The kernel reserves the rest."""
 

@@ -15,7 +15,7 @@ ROUTER_PORT: Final = 6379
 FIRST_NODE_PORT: Final = 7000
 SENTINEL_PORT: Final = 26379
 MIN_HOSTS: Final = 3
-"""With fewer, one host has at least half of the sentinels."""
+"""With fewer hosts, a single host would run at least half of the sentinels."""
 MAX_NODES_PER_HOST: Final = 100
 
 MIB: Final = 1 << 20

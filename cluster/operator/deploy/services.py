@@ -31,7 +31,9 @@ FORM_ENVIRONMENT: Final = f"{CONFIG_FOLDER}/form.env"
 ARCHIVER_ENVIRONMENT: Final = f"{CONFIG_FOLDER}/archiver.env"
 ROUTER_FOLDER: Final = f"{DATA_FOLDER}/router"
 FOLLOW_LINE: Final = f"{FOLLOW_VARIABLE}={ROUTER_FOLDER}/{CREDENTIALS_NAME}"
-"""Lets `form` and the archiver follow a change of their password. Every host has a router."""
+"""The environment setting that lets `form` and the archiver pick up a changed password from the
+router's credentials file. Every host has a router.
+"""
 ARCHIVE_VARIABLES: Final = (
     *("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_ENDPOINT_URL", "AWS_REGION"),
     "SENTRIO_ARCHIVE_RETENTION",

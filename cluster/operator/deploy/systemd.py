@@ -9,7 +9,9 @@ from sentrio.cluster.operator.deploy.plan import MIB
 from sentrio.cluster.operator.deploy.services import ARCHIVER_ENVIRONMENT, FORM_ENVIRONMENT, Service
 
 RELEASES: Final = "/opt/sentrio"
-"""Has a virtual environment for each installation, and the link `current` to one of them."""
+"""The folder with a virtual environment for each installation, and the link `current` to the active
+one.
+"""
 TARGET: Final = "sentrio.target"
 
 SERVER: Final = """\

@@ -24,7 +24,7 @@ DIVERGED: Final = "diverged"
 LINK_DOWN: Final = "link-down"
 
 MAX_RANGES_SHOWN: Final = 12
-"""Slot ranges listed in the text of one finding."""
+"""The maximum number of slot ranges that one finding lists."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,7 +19,7 @@ EXIT_REFUSED: Final = 4
 EXIT_DECLINED: Final = 5
 """The operator did not confirm the plan."""
 EXIT_DOWN: Final = 6
-"""Of `sentrio status`: some keys cannot be read or written."""
+"""`sentrio status` found that some keys cannot be read or written."""
 EXIT_INTERRUPTED: Final = 130
 """Ctrl-C; the same code as in shells."""
 

@@ -20,7 +20,7 @@ ASYNCHRONOUS: Final = "asynchronous"
 UNAVAILABLE_STATES: Final = ("starting", "deposed", "stalled")
 """The values of ``sync_state`` with which a master refuses reads and writes."""
 ACTING_STATES: Final = ("serving", "handing-over", "read-only", "stalled")
-"""Those of a master that the sentinels have recorded."""
+"""The values of ``sync_state`` of a master that the sentinels have recorded as the master."""
 
 # The kinds of problems.
 UNAVAILABLE: Final = "sync-unavailable"
@@ -34,7 +34,7 @@ LOSS: Final = "sync-loss"
 MIXED: Final = "asynchronous"
 
 STOPS: Final = (NO_GOOD_COPY, LOST_VOTERS)
-"""The outages that only an operator can end."""
+"""The kinds of outage that only an operator can end."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,9 +19,11 @@ from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import parse_info
 
 HELLO_TIMEOUT_SECONDS: Final = 3.0
-"""Sentinels announce themselves every two seconds."""
+"""How long to wait for the sentinels' hello messages, which they publish every two seconds."""
 OPTIONAL_TIMEOUT_SECONDS: Final = 1.0
-"""For sentinels and routers, whose addresses may belong to another network."""
+"""The timeout for sentinels and routers. It is short because their addresses may belong to another
+network.
+"""
 
 
 @dataclass(eq=False, slots=True)

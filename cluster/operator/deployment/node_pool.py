@@ -38,7 +38,9 @@ FAILED_NODE_TIMEOUT_SECONDS: Final = 2.0
 LOADING_TIMEOUT_SECONDS: Final = 600.0
 """Seconds to wait for a node that is loading its data."""
 MAX_DISCONNECTIONS: Final = 3
-"""How often a repeatable request is sent again: once for each of the usual three sentinels."""
+"""How often an idempotent request is retried after a disconnection: once for each of the usual
+three sentinels.
+"""
 
 
 async def pause_polling(began: float, interval: float = POLL_INTERVAL_SECONDS) -> None:

@@ -17,11 +17,11 @@ from sentrio.cluster.operator.deployment.inventory import Inventory, ServerFacts
 from sentrio.cluster.operator.deployment.topology import Topology
 
 MAX_NAMES: Final = 3
-"""Servers named in the text of one finding."""
+"""The maximum number of servers that one finding names."""
 RENEWAL_SECONDS: Final = 14 * 86400
 """Certificates with less time left are reported. cert-manager renews its own 30 days ahead."""
 FINDING_SECONDS: Final = 7 * 86400
-"""For how long a finding of the scrub is reported."""
+"""How long a problem that the scrub has found continues to be reported."""
 UNCONFIRMED_AFTER_MS: Final = 3000
 """How long a master waits for its replicas before it answers UNCONFIRMED."""
 ROUTER_TIMEOUT_MS: Final = 30000
@@ -39,7 +39,7 @@ INDIVIDUAL: Final = (
     *("supervised", "sync-eligible"),
 )
 SECRET: Final = ("auth", "pass", "secret")
-"""Parts of the names of directives whose values are never shown."""
+"""The value of a directive is never shown if its name contains one of these words."""
 
 
 def diagnose_risks(topology: Topology, inventory: Inventory) -> list[Finding]:
@@ -328,4 +328,4 @@ RULES: Final[dict[str, Callable[[Topology, Inventory], Iterable[str]]]] = {
     "certificate": _check_certificates,
     "scrub": _check_scrub,
 }
-"""The rule for each kind of finding. It yields the texts."""
+"""Maps each kind of finding to its check, which yields the text of each finding."""

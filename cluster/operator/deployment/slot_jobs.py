@@ -121,4 +121,4 @@ REDIS: Final = Dialect(
     on_target=True,
 )
 DIALECTS: Final = (VALKEY, REDIS)
-"""In order of preference, for nodes that support both, as Sentrio's do."""
+"""The slot migration dialects in order of preference. Sentrio nodes support both."""

@@ -16,7 +16,7 @@ from sentrio.cluster.operator.observer.survey import (
 from sentrio.node.telemetry.readiness import LINK_DOWN
 
 RECENT: Final = dt.timedelta(seconds=5)
-"""How long the consequences of a failover are not reported again as events of their own."""
+"""For this long after a failover, its consequences are not reported as separate events."""
 
 
 def compare(before: Survey, after: Survey, now: dt.datetime) -> list[tuple[str, Severity]]:

@@ -37,7 +37,7 @@ MILESTONES: Final = {
     "-failover-abort": Milestone.ABORTED,
     "-sdown": Milestone.RECOVERED,
 }
-"""By the prefix of an event's name."""
+"""Maps the prefix of a sentinel event's name to the failover milestone that it marks."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -57,7 +57,8 @@ DEBOUNCE_SECONDS: Final = 0.05
 IDLE_INTERVAL_SECONDS: Final = 15.0
 """The interval between polls while nobody is watching. Exits and events are still seen at once."""
 ALERT_SECONDS: Final = 20.0
-"""How long after a change the nodes are polled at the normal interval, although nobody watches."""
+"""How long after a change the nodes are polled at the normal interval, even if nobody is watching.
+"""
 SETTLING_TIME: Final = dt.timedelta(seconds=1)
 REENTRY_INTERVAL_SECONDS: Final = 5.0
 SENTINEL_DISCOVERY_TIMEOUT_SECONDS: Final = 3.0

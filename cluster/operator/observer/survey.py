@@ -109,11 +109,11 @@ class Cause(Enum):
     EXITED = "exited"
     UNRESPONSIVE = "unresponsive"
     REQUESTED = "requested"
-    """By the operator of this program."""
+    """The operator requested the failover through this program."""
     HANDOVER = "handover"
-    """At the request of another program, or because the master was shutting down."""
+    """Another program requested the failover, or the master was shutting down."""
     UNKNOWN = "unknown"
-    """It happened before the observer began."""
+    """The failover happened before the observer started."""
 
     @property
     def is_planned(self) -> bool:

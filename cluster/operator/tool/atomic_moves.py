@@ -44,7 +44,7 @@ SAMPLE_SLOTS: Final = 64
 MAX_RETRIES: Final = 3
 """Failed attempts after which a job is cancelled. Redis would retry indefinitely."""
 CANCEL_TIMEOUT_SECONDS: Final = 5.0
-"""Seconds that cancelling may take."""
+"""How long cancelling a job may take."""
 
 _OTHER_JOB: Final = ("already in progress", "already migrating")
 _REFUSALS: Final = ("NOAUTH", "WRONGPASS", "NOPERM", "ERR unknown")

@@ -64,7 +64,9 @@ RISKS = (
     "certificate",
     "scrub",
 )
-"""The kinds in `deployment/risks.py`, which is too slow to import for shell completion."""
+"""The kinds of risk in `deployment/risks.py`. They are repeated here because that module is too
+slow to import for shell completion.
+"""
 
 OPTION_ALIASES = {
     "anew": "new-plan",  # retired: ok

@@ -50,7 +50,7 @@ RESYNC_TIMEOUT_SECONDS: Final = 3600.0
 """Seconds that a new replica may take to copy its master's data."""
 FAILOVER_TIMEOUT_SECONDS: Final = 30.0
 LOCK_NAME: Final = "sentrio-form"
-"""The name of the connections by which concurrent runs take turns."""
+"""The client name of the connections that act as a lock between concurrent runs."""
 
 
 @dataclass(frozen=True, slots=True)

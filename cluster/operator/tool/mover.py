@@ -57,9 +57,9 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 
 MAX_GROUP_SLOTS: Final = 256
-"""Slots that one source has open at the same time."""
+"""The maximum number of slots that one source migrates at the same time, as one group."""
 MAX_GROUP_KEYS: Final = 4000
-"""Keys in a group. A single slot may exceed this."""
+"""The maximum number of keys in a group of slots. A single slot may exceed the limit."""
 FETCH_KEYS: Final = 1000
 """Keys per slot in one CLUSTER GETKEYSINSLOT."""
 MAX_KEYS_SHOWN: Final = 10

@@ -38,7 +38,7 @@ VALID_VALUE: Final = re.compile(r"[A-Za-z0-9._~-]{16,512}")
 """The allowed passwords and secrets. They need no quoting in URLs, shells or files."""
 GENERATED_BYTES: Final = 32
 HELLO_TIMEOUT_SECONDS: Final = 5.0
-"""Sentinels announce themselves every two seconds."""
+"""How long to wait for a sentinel's hello message, which it publishes every two seconds."""
 NOUNS: Final = {PASSWORD: "password", SECRET: "cluster secret"}
 EFFECTS: Final = {
     ADD: "accept the new {}",

@@ -49,7 +49,9 @@ T = TypeVar("T")
 BY_SLOTS: Final = "slots"
 DEFAULT_THRESHOLD_PERCENT: Final = 2.0
 DEFAULT_LOAD_THRESHOLD_PERCENT: Final = 10.0
-"""The load fluctuates, so correcting a smaller imbalance would not last."""
+"""The default imbalance that is tolerated. The load fluctuates, so correcting a smaller imbalance
+would have no lasting effect.
+"""
 MEASURE_SECONDS: Final = 5.0
 
 

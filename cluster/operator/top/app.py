@@ -49,7 +49,7 @@ W = TypeVar("W", bound=Widget)
 
 FAILOVERS_SHOWN: Final = 3
 MAIN_SCREEN_ACTIONS: Final = ("fail_over", "slow_log", "clients", "kill", "restart", "leave")
-"""Actions of the table of nodes, which other pages do not offer."""
+"""The actions that are available only on the main screen, the table of nodes."""
 SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 MARGIN: Final = 1
 

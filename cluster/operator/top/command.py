@@ -39,10 +39,11 @@ if TYPE_CHECKING:
     from sentrio.cluster.operator.top.app import Top
 
 DEFAULT_ENTRY: Final = Address(LOOPBACK, FIRST_PORT)
-"""Where a `sentrio up` in another directory is likely to be."""
+"""The default address to connect to, where a `sentrio up` in another directory is likely to listen.
+"""
 RETRY_INTERVAL_SECONDS: Final = 0.5
 PLAIN_WIDTH: Final = 120
-"""Columns without a terminal, unless the variable COLUMNS is set."""
+"""The output width when there is no terminal, unless the variable COLUMNS is set."""
 
 
 @click.command(

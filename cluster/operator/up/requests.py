@@ -41,9 +41,10 @@ from sentrio.node.client.errors import Unreachable
 from sentrio.node.config.credentials import PASSWORD, SECRET
 
 MEMBER_FIELDS: Final = ("id", "role", "master", "slots", "slots_count", "keys", "epoch", "state")
-"""What `status` adds to each node: None if the node does not answer."""
+"""The fields that `status` adds to each node. They are None if the node does not answer."""
 FOLLOWING_REQUESTS: Final = ("follow", "down")
-"""The requests that receive all events. After `down`, all are about the shutdown."""
+"""The requests that receive all events. After a `down` request, all events are about the shutdown.
+"""
 
 
 class ControlHandlers:

@@ -73,7 +73,9 @@ from sentrio.node.server import succession
 from sentrio.node.system.replacement import replace_file
 
 STOP_SECONDS: Final = 2.0
-"""How long other shards get to report that they need an operator too, once one has."""
+"""Once one shard reports that it needs an operator, how long to wait for other shards to report the
+same.
+"""
 READY_TIMEOUT_SECONDS: Final = 60.0
 """Seconds that a formed cluster may take until it is ready."""
 POLL_INTERVAL_SECONDS: Final = 0.05

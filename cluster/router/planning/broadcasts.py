@@ -63,7 +63,7 @@ SPECIAL_MERGES: Final[dict[bytes, Merge]] = {
 }
 
 ReportMerge = Callable[[list[bytes], list[bytes]], bytes]
-"""Takes a request, and the masters' encoded replies to it."""
+"""Merges the masters' replies into one reply. Takes the request and the encoded replies."""
 
 
 class Broadcasts:

@@ -24,7 +24,9 @@ from sentrio.node.types.stream.read_commands import ReadOptions
 MAX_LOOKAHEADS: Final = 16  # in one transaction. Each of its writes is compared with all
 
 ElementPlan = Callable[[Execution, Command, list[bytes], list[int]], Plan]
-"""Takes the positions of the command's keys, which are locked."""
+"""Plans a command that pops or moves elements. The last argument holds the positions of the
+command's keys, which are already locked.
+"""
 
 
 def _read(execution: Execution, name: bytes, key: bytes, *words: bytes) -> Step:

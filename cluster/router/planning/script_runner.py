@@ -43,7 +43,9 @@ CHECK_RIGHTS: Final = 1  # the command fails in any case, but a denial comes fir
 QUERY_RIGHTS: Final = 2  # for `redis.acl_check_cmd`
 
 Call = tuple[Command, list[bytes], int]
-"""A command of a script, and what to do with it."""
+"""A script's call: the command, its arguments, and the action (EXECUTE, CHECK_RIGHTS or
+QUERY_RIGHTS).
+"""
 
 
 class ScriptRunner(Runner):

@@ -23,7 +23,9 @@ from sentrio.node.protocol.slots import key_slot
 INTEGER: Final = 58  # :
 
 Transfer = Generator[Round, None, bytes]
-"""Returns what stands for the value in a GIVE step at the receiving shard."""
+"""A generator that copies a value to another shard. It returns a reference to the copy, for use in
+a GIVE step on the receiving shard.
+"""
 
 
 def send_input(

@@ -42,7 +42,7 @@ IS_SCANNER_COMPILED: Final = not isfunction(compact)  # otherwise the parser is 
 serialize: Final[Callable[[Json], bytes]] = msgspec.json.Encoder().encode
 """Return a tree's canonical text."""
 deserialize: Final[Callable[[bytes], Json]] = msgspec.json.Decoder().decode
-"""Return the tree of canonical text."""
+"""Parse canonical JSON text into a tree."""
 
 
 def parse(text: bytes) -> Json:

@@ -1,4 +1,4 @@
-/* The sizes that Python's allocator really takes, for memory accounting.
+/* The number of bytes that Python's allocator really uses for a block, for memory accounting.
 
    Small blocks come from pools with a granularity of 16 bytes. Larger ones come from malloc, which
    adds a header of 8 bytes. structures/collection.py uses the same model. */

@@ -11,10 +11,12 @@
 
 #include "base/heap_api.h"
 
-#define COW_MAX_COPIED_BYTES (1 << 17) /* Beyond this, the one copied page is 3% at most. */
+/* The longest string that the child copies. For a longer string, the one page that a new reference
+   dirties is at most 3% of the string's size. */
+#define COW_MAX_COPIED_BYTES (1 << 17)
 
-/* Return a new reference to a stored bytes object, or, in a child, to a copy. On failure, return
-   NULL with an exception set. */
+/* Return a new reference to a stored bytes object, or to a copy of it in a forked child. On
+   failure, return NULL with an exception set. */
 static inline PyObject *
 cow_bytes_ref(PyObject *bytes)
 {

@@ -1,4 +1,5 @@
-/* What the extension `heap` offers the other extensions: moving data, and copying it in a child. */
+/* The functions that the extension `heap` exports to the other extensions. They move data for
+   defragmentation, and copy values in a forked child. */
 
 #ifndef SENTRIO_BASE_HEAP_API_H
 #define SENTRIO_BASE_HEAP_API_H
@@ -11,17 +12,21 @@
 #define HEAP_MAX_VISITS 64 /* about how many blocks one call of a method `defragment` visits */
 
 typedef struct {
-    /* Move a block, which may be NULL, if it lies in a sparse slab. Return its address. */
+    /* Reallocate a block if it lies in a sparse slab, and return its current address. The block may
+       be NULL. */
     void *(*move_block)(void *block, size_t size);
-    /* Move an object likewise, if the pointer at this unaligned address is its only reference. */
+    /* Reallocate an object if it lies in a sparse slab, and update the pointer to it, which is
+       stored at `address` and may be unaligned. An object with other references is not moved. */
     void (*move_object)(const void *address);
-    /* Return a new reference to a read-only copy, made without writing to the object or its parts.
-       A large object is returned itself. On failure, return NULL with an exception set. */
+    /* Return a new reference to a read-only copy of an object, without writing to the original or
+       its parts. For a large object, return the original. On failure, return NULL with an exception
+       set. */
     PyObject *(*copy)(PyObject *object);
     int is_child; /* whether this process is a forked child (cow.h) */
 } HeapApi;
 
-/* An extension is one translation unit, and imports the capsule into this when it is loaded. */
+/* The API of `heap`. Each extension is one translation unit with its own copy of this variable,
+   which it sets from HEAP_IMPORT_API() when it is loaded. */
 static __attribute__((unused)) HeapApi *heap_api;
 
 #endif

@@ -2,7 +2,7 @@
 
    fork() copies one page table entry per page while clients wait, so fewer pages mean a shorter
    pause. A write to a huge page after a fork splits it and copies 4 kB as usual. Linux before 5.8
-   copied the whole huge page, so they are not used there.
+   copied the whole huge page, so huge pages are not used on those kernels.
 
    The functions exist only if HUGE_PAGES_SUPPORTED is defined. */
 
@@ -19,7 +19,7 @@
 #define HUGE_PAGES_SUPPORTED
 
 /* Reserve an aligned range of addresses, which is inaccessible until it is committed. Return NULL
-   if huge pages are not available. munmap() releases it. */
+   if huge pages are not available. Release the range with munmap(). */
 char *huge_pages_reserve(size_t size);
 
 /* Make whole huge pages of a reserved range accessible. Return 0 if out of memory. */

@@ -6,8 +6,8 @@
        | committed: the array | reserved, up to LARGE_ARRAY_MAX_BYTES ...            |
 
    Moving the array of a hundred million keys would stall the server, and huge pages make lookups
-   miss the TLB less often. The caller keeps a flag for each array, initially 0, that says which of
-   the two it is. */
+   miss the TLB less often. The caller keeps a flag for each array, initially 0, that says whether
+   the array has its own range of addresses. */
 
 #ifndef SENTRIO_BASE_LARGE_ARRAY_H
 #define SENTRIO_BASE_LARGE_ARRAY_H

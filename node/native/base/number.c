@@ -1,8 +1,10 @@
 #include "base/number.h"
 
-#define NUMBER_MAX_INTEGER 0x1p62  /* Larger doubles are not printed as integers. */
-#define NUMBER_MAX_EXACT_DIGITS 15 /* Such an integer, and its power of ten, are exact doubles. */
-#define NUMBER_MAX_EIGHTHS 1e9     /* Up to this, "%.17g" prints a multiple of 1/8 in full. */
+#define NUMBER_MAX_INTEGER 0x1p62 /* Larger doubles are not printed as integers. */
+/* An integer with up to this many digits is exact as a double, and so is 10 to this power. */
+#define NUMBER_MAX_EXACT_DIGITS 15
+/* Up to this magnitude, "%.17g" prints a multiple of 1/8 without rounding. */
+#define NUMBER_MAX_EIGHTHS 1e9
 
 FORCE_INLINE int
 number_parse_int(const unsigned char *text, size_t size, int64_t *number)

@@ -5,8 +5,8 @@
 
 #include "base/platform.h"
 
-#define NUMBER_MAX_INT_BYTES 20    /* of an int64_t in decimal, with its sign */
-#define NUMBER_MAX_DOUBLE_BYTES 32 /* of number_format_double() */
+#define NUMBER_MAX_INT_BYTES 20    /* the longest int64_t in decimal, with its sign */
+#define NUMBER_MAX_DOUBLE_BYTES 32 /* the longest output of number_format_double() */
 
 /* An item with the number by which it is sorted. */
 typedef struct {
@@ -25,7 +25,7 @@ unsigned char *number_write_int(unsigned char *to, int64_t number);
    exception, for any other string. */
 int number_parse_decimal(const unsigned char *text, size_t size, double *found);
 
-/* Return whether a double is printed as an integer. If so, that is stored in `*number`. */
+/* Return whether a double is printed as an integer. If so, store the integer in `*number`. */
 int number_is_integer(double value, int64_t *number);
 
 /* Write a double as Redis writes a score: as an integer, or else with "%.17g". Return the size of

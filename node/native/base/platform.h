@@ -1,4 +1,4 @@
-/* What every unit starts with: CPython's API, the common standard headers, and compiler support.
+/* The common prelude of all C files: CPython's API, the standard headers, and compiler macros.
 
    Python.h sets feature macros, so it must precede all system headers. Every header therefore
    includes this one first. */
@@ -28,9 +28,10 @@
 #define FORCE_INLINE inline __attribute__((always_inline))
 #endif
 
-/* Takes an address, and 1 if it will be written to. GCC removes all calls of a function that only
-   prefetches, unless it has a side effect such as this asm (findings/gcc-prefetch.sh). NULL is
-   replaced: the TLB holds no unmapped page, so each such prefetch would walk the page tables. */
+/* Prefetch the memory at an address. Pass 1 as the second argument if the memory will be written
+   to. The empty asm is a side effect, without which GCC removes all calls of a function that only
+   prefetches (findings/gcc-prefetch.sh). NULL is replaced with a valid address, because the TLB
+   never caches an unmapped page, so each prefetch of NULL would walk the page tables. */
 #define PREFETCH(address, ...)                                          \
     __extension__({                                                     \
         const void *wanted_ = (address);                                \

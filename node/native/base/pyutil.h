@@ -94,8 +94,8 @@ py_read_cached_int(PyIntCache *cache, PyObject *number, int64_t *value)
     return 1;
 }
 
-/* Set an item of a new list, stealing the reference. If the item is NULL, from a call that has
-   failed, clear `*list` instead and return 0. */
+/* Set an item of a new list, stealing the reference. If the item is NULL because creating it
+   failed, release the list, set `*list` to NULL, and return 0. */
 static inline int
 py_list_fill(PyObject **list, Py_ssize_t index, PyObject *item)
 {
@@ -116,10 +116,10 @@ int py_read_ssize_or(PyObject *number, Py_ssize_t fallback, Py_ssize_t *value);
 int py_check_fraction(double fraction);
 
 /* Append an item to a list, stealing the reference. On failure, return 0 with an exception set. If
-   the item is NULL, from a call that has failed, return 0 and leave the error state as it is. */
+   the item is NULL because creating it failed, return 0 and leave the error state as it is. */
 int py_list_append_new(PyObject *list, PyObject *item);
 
-/* Return a tuple of two objects, stealing both references. Either may be NULL, from a call that has
+/* Return a tuple of two objects, stealing both references. Either object may be NULL if creating it
    failed. On failure, return NULL with an exception set. */
 PyObject *py_pair_new(PyObject *first, PyObject *second);
 

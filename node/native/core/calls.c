@@ -32,7 +32,8 @@ calls_find(PyObject *object, PyObject *name)
     return calls_cache[at].attribute;
 }
 
-/* Call a C function directly if its convention suits the arguments. Return whether it does. */
+/* Call a C method directly if its calling convention suits the arguments, and store its result.
+   Return whether the call was made. */
 static inline int
 calls_try(PyMethodDef *method, PyObject *self, PyObject *const *args, Py_ssize_t nargs,
           PyObject **result)

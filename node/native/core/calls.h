@@ -1,9 +1,10 @@
 /* Shortcuts from the compiled core into types that are written in C, such as KeyTable and bytes.
 
-   mypyc reaches their methods through the generic functions of Python's API, which cost more than
-   most of the methods. The interpreter avoids that with inline caches, and this unit does the same
-   for the core: setup.py has the compiler substitute these functions for Python's. Each has the
-   contract of the function that it replaces, and calls that one for all but the simplest cases. */
+   mypyc calls the methods of such types through the generic functions of Python's API, which cost
+   more than most of the methods themselves. The interpreter avoids that cost with inline caches,
+   and this unit does the same for the core: setup.py has the compiler substitute these functions
+   for Python's. Each function has the contract of the Python function that it replaces, and falls
+   back to the Python function for all but the simplest cases. */
 
 #ifndef SENTRIO_CORE_CALLS_H
 #define SENTRIO_CORE_CALLS_H

@@ -3,8 +3,9 @@
 
    To bound its recursion, CPython defers the deallocation of deeply nested objects, and links them
    through their GC headers. mypyc 2.4 also does that for a class with `acyclic=True`, whose
-   instances have no such header, so the link would overwrite the memory before them. They are now
-   always freed at once. The length of a chain of them must therefore be bounded. */
+   instances have no such header, so the link would overwrite the memory before them. With this
+   header, such instances are always freed immediately, so a chain of them must have a bounded
+   length. */
 
 #ifndef SENTRIO_CORE_TRASHCAN_H
 #define SENTRIO_CORE_TRASHCAN_H
@@ -15,7 +16,8 @@
 #include <CPy.h>
 #endif
 
-/* CPython defers only objects whose type has the given deallocator. */
+/* CPython defers an object only if its type has the given deallocator, so NULL disables
+   deferral. */
 #undef CPy_TRASHCAN_BEGIN
 #define CPy_TRASHCAN_BEGIN(object, dealloc) \
     Py_TRASHCAN_BEGIN(object, (PyType_IS_GC(Py_TYPE(object)) ? (destructor)(dealloc) : NULL))

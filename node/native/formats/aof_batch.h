@@ -2,7 +2,8 @@
 
        #CRC:<length>:<length>:<CRC-32, 8 hexadecimal digits>\r\n | <length> bytes
 
-   A client without a pipeline makes a batch of each command, so checking one must cost little. */
+   For a client that does not pipeline, each command is a batch, so checking a batch must be
+   cheap. */
 
 #ifndef SENTRIO_FORMATS_AOF_BATCH_H
 #define SENTRIO_FORMATS_AOF_BATCH_H

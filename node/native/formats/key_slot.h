@@ -10,7 +10,7 @@
 /* Compute the lookup tables. Call this before key_slot_of(). */
 void key_slot_init(void);
 
-/* Return the slot of a key. If it contains "{tag}" with a non-empty tag, only that is hashed. */
+/* Return the slot of a key. If the key contains a non-empty "{tag}", only the tag is hashed. */
 int key_slot_of(Slice key);
 
 #endif

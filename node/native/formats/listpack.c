@@ -63,7 +63,7 @@ listpack_write_entry(unsigned char *to, const unsigned char *text, size_t size)
         memcpy(to, text, size);
         to += size;
     }
-    size_t back = to - begin; /* fits into two bytes of 7 bits */
+    size_t back = to - begin; /* the entry's size, in at most two 7-bit bytes */
     if (back >= 128)
         *to++ = back >> 7;
     *to++ = (back & 127) | (back >= 128 ? 128 : 0);
@@ -100,7 +100,7 @@ listpack_read_entry(const unsigned char *at, const unsigned char *end, ListpackE
 {
     assert(at < end);
     unsigned char encoding = *at;
-    size_t length = 1; /* without the trailing size */
+    size_t length = 1; /* the entry's size, without the trailing size field */
     *entry = (ListpackEntry){0};
     if (encoding < 0x80) {
         entry->number = encoding;

@@ -42,11 +42,12 @@ const unsigned char *listpack_first(Slice from);
 size_t listpack_count(Slice from);
 
 /* Decode the entry at `at`. `end` is the address of the terminator. Return the address of the next
-   entry, or NULL if this one is damaged or not supported. */
+   entry, or NULL if the entry at `at` is damaged or not supported. */
 const unsigned char *listpack_read_entry(const unsigned char *at, const unsigned char *end,
                                          ListpackEntry *entry);
 
-/* Write an entry as a string, an integer in decimal, and return its size. */
+/* Write the value of an entry as a string, converting an integer to decimal. Return the size of the
+   output. */
 size_t listpack_entry_to_string(unsigned char *to, const ListpackEntry *entry);
 
 #endif

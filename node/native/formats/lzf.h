@@ -11,10 +11,10 @@
 
 #include "base/platform.h"
 
-#define LZF_MAX_INPUT_BYTES 4096 /* of lzf_compress() */
+#define LZF_MAX_INPUT_BYTES 4096 /* the longest input that lzf_compress() accepts */
 
-/* Compress `size` bytes. `to` must have space for an eighth more than that. Return the compressed
-   size, or 0 if compression saves too little. */
+/* Compress `size` bytes. `to` must have space for `size` bytes plus an eighth. Return the
+   compressed size, or 0 if compression saves too little. */
 size_t lzf_compress(const unsigned char *from, size_t size, unsigned char *to);
 
 /* Decompress the bytes from `from` to `end`. Return the size of the output, or 0 if the input is

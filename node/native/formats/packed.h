@@ -32,16 +32,17 @@ enum {
     PACKED_FIELD_HEADER,
 };
 
-#define PACKED_MAX_ELEMENTS 128 /* of a hash or a set */
+#define PACKED_MAX_ELEMENTS 128 /* the element limit of a packed hash or set */
 #define PACKED_INTSET 0x80
 #define PACKED_SCORE_DOUBLE 9
 
 /* Converts between a container and its packed form. */
 typedef struct {
-    /* Pack into at most `capacity` bytes. Return the size, or 0 if it cannot be packed. */
+    /* Pack a container into at most `capacity` bytes. Return the packed size, or 0 if the container
+       cannot be packed. */
     size_t (*save)(PyObject *container, unsigned char *to, size_t capacity);
-    /* Replace the contents of a container that is empty or could be packed. On failure, return 0
-       with an exception set. */
+    /* Replace the contents of a container with a packed value. The container must be empty or
+       packable. On failure, return 0 with an exception set. */
     int (*load)(PyObject *container, const unsigned char *from, size_t size);
 } PackedCodec;
 
@@ -61,11 +62,12 @@ typedef struct {
     unsigned char size_mask; /* hides PACKED_INTSET in the first size of a set */
     /* The current element. */
     Slice name;   /* the field, member or list element */
-    Slice value;  /* only of a hash */
-    double score; /* only of a sorted set */
+    Slice value;  /* set only for a hash */
+    double score; /* set only for a sorted set */
 } PackedIterator;
 
-/* Return the tag for a hash: a byte that rules out most mismatches without comparing names. */
+/* Return the tag of a name, given its hash. The tag is one byte that rules out most mismatches
+   without comparing names. */
 static inline unsigned char
 packed_tag(Py_hash_t hash)
 {

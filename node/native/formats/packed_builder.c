@@ -103,7 +103,7 @@ packed_builder_finish_set(PackedBuilder *builder, size_t max_size)
     return 1;
 }
 
-/* Values from the arguments of a command. */
+/* Building a value from the arguments of a command. */
 
 /* Copy an argument, and store its size. Return 0 if it is too long. */
 static int

@@ -23,17 +23,18 @@ typedef struct {
     int kind;
     size_t size;                      /* bytes committed */
     size_t count;                     /* elements committed */
-    Slice names[PACKED_MAX_ELEMENTS]; /* to detect duplicates */
+    Slice names[PACKED_MAX_ELEMENTS]; /* the names so far, to detect duplicates */
     uint64_t filter[4];               /* a Bloom filter of the names */
     ScoredMember last;                /* the last member of a sorted set */
-    /* The last element may overshoot the limit. The caller checks the final size. */
+    /* The packed value. Its last element may exceed the size limit, so the caller checks the final
+       size. */
     unsigned char bytes[ALLOC_MAX_SMALL_BYTES + 3 * PACKED_BUILDER_MAX_STRING_BYTES];
 } PackedBuilder;
 
-/* Start an empty value of a kind. */
+/* Start an empty value of the given kind. */
 void packed_builder_init(PackedBuilder *builder, int kind);
 
-/* Return whether another element may be written. Check this before each one. */
+/* Return whether another element may be written. Check this before each element. */
 static inline int
 packed_builder_has_space(const PackedBuilder *builder)
 {
@@ -70,12 +71,12 @@ int packed_builder_commit_field(PackedBuilder *builder, size_t name_size, size_t
 int packed_builder_add_scored(PackedBuilder *builder, const ScoredMember *member, size_t max_size);
 
 /* Finish a set that is not empty: mark it as an intset if all members are integers. Otherwise
-   return 0 if one is longer than `max_size`. */
+   return 0 if any member is longer than `max_size`. */
 int packed_builder_finish_set(PackedBuilder *builder, size_t max_size);
 
-/* Build a whole value from the arguments of HSET, SADD, ZADD or RPUSH that follow the key. They
-   must be bytes objects, for at most PACKED_MAX_ELEMENTS elements. Return 0 if they cannot be
-   packed. */
+/* Build a whole value from the arguments of HSET, SADD, ZADD or RPUSH that follow the key. The
+   arguments must be bytes objects, for at most PACKED_MAX_ELEMENTS elements. Return 0 if they
+   cannot be packed. */
 int packed_builder_from_args(PackedBuilder *builder, int kind, PyObject *const *args,
                              Py_ssize_t count, size_t max_size);
 

@@ -16,7 +16,7 @@
 
 #include "base/slice.h"
 
-#define RDB_MAX_STRING_BYTES 1024 /* that rdb_read_string() accepts */
+#define RDB_MAX_STRING_BYTES 1024 /* the longest string that rdb_read_string() accepts */
 
 enum {
     RDB_TYPE_STRING = 0,
@@ -41,7 +41,7 @@ unsigned char *rdb_write_string(unsigned char *to, const unsigned char *text, si
 const unsigned char *rdb_read_length(const unsigned char *at, const unsigned char *end,
                                      size_t *size);
 
-/* Read a string. The result points into the input, or into `buffer`, which must have
+/* Read a string. The result points into the input, or into `buffer`, which must have space for
    RDB_MAX_STRING_BYTES. */
 const unsigned char *rdb_read_string(const unsigned char *at, const unsigned char *end,
                                      unsigned char *buffer, Slice *string);

@@ -45,7 +45,7 @@ rdb_packed_write_listpack(unsigned char *begin, int kind, Slice packed)
 static unsigned char *
 rdb_packed_write_intset(unsigned char *to, Slice members)
 {
-    NumberedItem numbers[ALLOC_MAX_SMALL_BYTES / 2]; /* Each takes two bytes or more. */
+    NumberedItem numbers[ALLOC_MAX_SMALL_BYTES / 2]; /* A member takes at least two bytes. */
     size_t count = 0;
     int is_sorted = 1;
     for (PackedIterator each = packed_iterate(PACKED_SET, members); packed_next(&each); count++) {
@@ -123,7 +123,8 @@ rdb_packed_read_field(PackedBuilder *builder, const unsigned char *at, const uns
     return at;
 }
 
-/* Convert an entry to a finite score. Unusual notations are refused. */
+/* Convert a listpack entry to a score. Return 0 if the score is not finite or has an unusual
+   notation. */
 static int
 rdb_packed_parse_score(const ListpackEntry *entry, double *number)
 {
@@ -178,7 +179,7 @@ rdb_packed_read_list(PackedBuilder *builder, Slice from, const RdbPackedLimits *
             return 0;
         packed_builder_commit_string(builder, size);
     }
-    /* A negative limit is one in bytes, which no packed value reaches. */
+    /* A negative list-max-listpack-size is a limit in bytes, which no packed value reaches. */
     Py_ssize_t max_count = limits->list_max_listpack_size;
     return at == end && builder->count && builder->count == listpack_count(from)
            && (max_count < 0 || builder->count <= (size_t)Py_MAX(max_count, 1));

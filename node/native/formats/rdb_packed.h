@@ -7,7 +7,7 @@
 
    The reader refuses a collection that is damaged or would not be packed. rdb/reader.py then
    creates an object, or reports what is wrong. So every check here must be at least as strict as
-   those in Python. */
+   the checks in Python. */
 
 #ifndef SENTRIO_FORMATS_RDB_PACKED_H
 #define SENTRIO_FORMATS_RDB_PACKED_H
@@ -23,14 +23,14 @@ typedef struct {
         zset_max_listpack_entries, zset_max_listpack_value;
 } RdbPackedLimits;
 
-/* Return the RDB type as which a packed value is written. */
+/* Return the RDB type that is used to write a packed value. */
 int rdb_packed_type(int kind, Slice packed);
 
 /* Write a packed value, and return the end of the output. */
 unsigned char *rdb_packed_write(unsigned char *to, int kind, Slice packed, int may_compress);
 
-/* Read a collection of an RDB type into a builder. Return the end of what was read, or NULL,
-   without an exception, if the collection is refused. */
+/* Read a collection of the given RDB type into a builder. Return the end of what was read, or NULL,
+   without an exception, if the collection is damaged or cannot be packed. */
 const unsigned char *rdb_packed_read(PackedBuilder *builder, int type, const unsigned char *at,
                                      const unsigned char *end, const RdbPackedLimits *limits);
 

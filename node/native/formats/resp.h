@@ -45,8 +45,8 @@ resp_write_bulk(unsigned char *to, const void *data, size_t size)
     return to + size + 2;
 }
 
-/* Write a bulk string of at most RESP_PADDING_BYTES, with padding. That many bytes must be readable
-   at `data`. */
+/* Write a bulk string of at most RESP_PADDING_BYTES, with padding. RESP_PADDING_BYTES bytes must be
+   readable at `data`. */
 static inline unsigned char *
 resp_write_short_bulk(unsigned char *to, const unsigned char *data, size_t size)
 {
@@ -65,8 +65,8 @@ resp_write_short_bulk(unsigned char *to, const unsigned char *data, size_t size)
     return to + size + 2;
 }
 
-/* Write a bulk string of any size, possibly with padding. `readable` bytes may be read at
-   `data`. */
+/* Write a bulk string of any size, possibly with padding. `readable` is the number of bytes that
+   can safely be read at `data`. */
 static inline unsigned char *
 resp_write_padded_bulk(unsigned char *to, const unsigned char *data, size_t size, size_t readable)
 {

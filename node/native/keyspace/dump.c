@@ -6,12 +6,13 @@
 #include "formats/resp.h"
 #include "keyspace/scan.h"
 
-#define DUMP_CHUNK_BYTES 65536         /* One call returns this much, plus at most one key. */
-#define DUMP_MAX_KEY_OUTPUT_BYTES 4096 /* in either format */
-#define DUMP_MAX_COMMAND_ELEMENTS 64   /* as in Redis's rewritten append-only files */
+/* One call returns about this much output. The last key may exceed the limit. */
+#define DUMP_CHUNK_BYTES 65536
+#define DUMP_MAX_KEY_OUTPUT_BYTES 4096 /* the output limit for one key, as RDB or as AOF */
+#define DUMP_MAX_COMMAND_ELEMENTS 64   /* per command, as in Redis's AOF rewrite */
 
 /* Writes one key, and returns the end of the output. Idle times are relative to `clock`, and are
-   left out if that is -1. */
+   left out if `clock` is -1. */
 typedef unsigned char *DumpWriter(const KeyTable *self, Entry *entry, int64_t clock,
                                   int may_compress, unsigned char *to);
 
@@ -92,15 +93,16 @@ dump_write_commands(const KeyTable *self, Entry *entry, int64_t Py_UNUSED(clock)
     return to;
 }
 
-/* Return whether a key can be written here. */
+/* Return whether a key can be serialized in C: its value must be inline, and its name short. */
 static int
 dump_is_simple(const Entry *entry)
 {
     return !entry_is_external(entry) && entry->key_size <= RDB_MAX_STRING_BYTES;
 }
 
-/* Write keys, starting at a slot, until the chunk is full or `max_count` keys have been left to the
-   caller. Return (next slot, keys written, output, rows of the other keys). */
+/* Serialize keys, starting at the slot `index`, until the output chunk is full or `max_count` keys
+   have been skipped for the caller to serialize. Return (next slot, number of keys written, output,
+   rows of the skipped keys). */
 static PyObject *
 dump_slots(KeyTable *self, Py_ssize_t index, Py_ssize_t max_count, int64_t clock, int may_compress,
            DumpWriter *write)

@@ -3,9 +3,9 @@
        RDB record   | deadline, optional | idle time, optional | type | key | value |
        AOF          SET, HMSET, SADD, ZADD or RPUSH, and then PEXPIREAT if there is a deadline
 
-   They handle keys whose values are inline, and return the others for rdb/writer.py or
-   persistence/key_writer.py to write. Reading an inline value writes nothing to memory, so a forked
-   child keeps sharing all of it. */
+   These methods serialize the keys whose values are inline, and return the other keys for
+   rdb/writer.py or persistence/key_writer.py to write. Reading an inline value writes nothing to
+   memory, so a forked child keeps sharing all of it. */
 
 #ifndef SENTRIO_KEYSPACE_DUMP_H
 #define SENTRIO_KEYSPACE_DUMP_H
@@ -14,10 +14,10 @@
 
 #include "keyspace/table.h"
 
-/* records(slot, max_others, clock, compress) */
+/* KeyTable.records(slot, max_count, clock, compress): serialize keys as RDB records. */
 PyObject *dump_records(KeyTable *self, PyObject *args);
 
-/* requests(slot, max_others) */
+/* KeyTable.requests(slot, max_count): serialize keys as the commands that recreate them. */
 PyObject *dump_commands(KeyTable *self, PyObject *args);
 
 #endif

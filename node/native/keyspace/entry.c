@@ -62,8 +62,8 @@ entry_remove_value(Entry *entry, Py_ssize_t *memory)
     return old == NULL ? Py_NewRef(Py_None) : old;
 }
 
-/* Create an entry without a value, but with at least this capacity for one. On failure, return NULL
-   with an exception set. */
+/* Create an entry that has no value yet, with space for a value of at least `capacity` bytes. On
+   failure, return NULL with an exception set. */
 static Entry *
 entry_alloc(Slice key, size_t capacity, Py_ssize_t *memory)
 {

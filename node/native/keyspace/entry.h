@@ -13,7 +13,8 @@
    collection (packed.h).
 
    Entries are Python objects, so that the key index of a database can refer to them. Functions with
-   a parameter `memory` add to it what they allocate, not counting values that are ENTRY_OBJECT. */
+   a parameter `memory` add the bytes that they allocate to `*memory`, not counting values that are
+   ENTRY_OBJECT. */
 
 #ifndef SENTRIO_KEYSPACE_ENTRY_H
 #define SENTRIO_KEYSPACE_ENTRY_H
@@ -26,8 +27,9 @@
 #include "formats/packed.h"
 
 #define ENTRY_MAX_KEY_BYTES UINT32_MAX
-#define ENTRY_ALWAYS_INLINE_BYTES 64 /* Such strings are inline however long the key is. */
-#define ENTRY_CLOCK_MASK 0xFFFFFF    /* Access clocks have 24 bits, as in Redis. */
+/* A string of up to this size is stored inline, however long its key is. */
+#define ENTRY_ALWAYS_INLINE_BYTES 64
+#define ENTRY_CLOCK_MASK 0xFFFFFF /* Access clocks have 24 bits, as in Redis. */
 
 /* The bits of `value_size`. */
 enum {
@@ -39,13 +41,13 @@ enum {
 
 typedef struct Entry {
     PyObject_HEAD
-    struct Entry *next;     /* in the chain of its slot */
+    struct Entry *next;     /* the next entry in the slot's chain */
     uint32_t hash_bits;     /* the low bits of the key's hash */
-    uint32_t clock;         /* of the last access, for eviction */
-    int32_t deadline_index; /* in the table's arrays of expiring keys, or -1 */
-    int32_t index_position; /* belongs to the database's key index */
+    uint32_t clock;         /* the access clock, for eviction */
+    int32_t deadline_index; /* the index in KeyTable.expiring, or -1 */
+    int32_t index_position; /* the position in the database's key index */
     uint32_t key_size;
-    uint16_t capacity; /* for the value; always enough for a pointer */
+    uint16_t capacity; /* bytes available for the value; always enough for a pointer */
     uint16_t value_size;
     unsigned char data[]; /* the key, then the value */
 } Entry;
@@ -122,7 +124,7 @@ entry_mark_packed(Entry *entry, int kind)
     entry->value_size |= ENTRY_PACKED | kind << ENTRY_KIND_SHIFT;
 }
 
-/* Return the largest packed value that fits inline beside a key. */
+/* Return the size of the largest packed value that fits inline beside a key of this size. */
 static inline size_t
 entry_max_packed_size(size_t key_size)
 {
@@ -136,21 +138,22 @@ int entry_should_inline(size_t key_size, PyObject *value);
 /* Return the key as a new bytes object. On failure, return NULL with an exception set. */
 PyObject *entry_load_key(Entry *entry);
 
-/* Return a new reference to the value, or to the bytes of a packed one. On failure, return NULL
+/* Return a new reference to the value, or to the bytes of a packed value. On failure, return NULL
    with an exception set. */
 PyObject *entry_load_value(Entry *entry);
 
-/* Store a value in an entry that has none. */
+/* Store a value in an entry that currently has no value. */
 void entry_store_value(Entry *entry, PyObject *value, Py_ssize_t *memory);
 
-/* Remove the value. Return a new reference to it if it was ENTRY_OBJECT, or else to None. */
+/* Remove the value from an entry. Return a new reference to the value if it was ENTRY_OBJECT, or
+   else to None. */
 PyObject *entry_remove_value(Entry *entry, Py_ssize_t *memory);
 
-/* Create an entry. Its clock and its hash are up to the caller. On failure, return NULL with an
+/* Create an entry. The caller must set its clock and its hash. On failure, return NULL with an
    exception set. */
 Entry *entry_new(Slice key, PyObject *value, Py_ssize_t *memory);
 
-/* Like entry_new(), for a string that is not an object yet. */
+/* Like entry_new(), but the value is a slice of bytes instead of a Python object. */
 Entry *entry_new_string(Slice key, Slice value, Py_ssize_t *memory);
 
 /* Release an entry that is not in the table. Return what entry_remove_value() returns. */

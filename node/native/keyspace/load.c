@@ -10,22 +10,22 @@
 typedef struct {
     Entry *entry;
     Py_hash_t hash;
-    int64_t deadline;         /* or -1 */
-    const unsigned char *end; /* of the record in the input */
+    int64_t deadline;         /* in Unix milliseconds, or -1 if the key does not expire */
+    const unsigned char *end; /* where the record ends in the input */
 } LoadRecord;
 
 /* The input, and the settings that apply to all of its records. */
 typedef struct {
     const unsigned char *end;
-    int64_t earliest; /* Keys that expire before this are left to the caller. */
-    int64_t clock;    /* from which idle times are subtracted, or -1 to ignore them */
+    int64_t earliest; /* The caller handles keys that expire before this time. */
+    int64_t clock;    /* the current LRU clock, or -1 to ignore the records' idle times */
     int64_t now;
     RdbPackedLimits limits;
     int may_pack;
 } LoadSource;
 
-/* Read the record at `at`. Return 0 if it is left to the caller, or with an exception set on
-   failure. */
+/* Read the RDB record at `at` into a new entry. Return 0 without an exception if the record must be
+   read in Python instead. On failure, return 0 with an exception set. */
 static int
 load_read_record(KeyTable *self, const LoadSource *source, const unsigned char *at,
                  LoadRecord *record)
@@ -69,8 +69,9 @@ load_read_record(KeyTable *self, const LoadSource *source, const unsigned char *
     return 1;
 }
 
-/* Insert a batch of keys, and append their entries to a list, unless that is None. Stop at a key
-   that exists, or with an exception set. Return how many were inserted. */
+/* Insert a batch of keys, and append their entries to the list `entries` unless it is None. Stop at
+   the first key that already exists, or on failure with an exception set. Return how many keys were
+   inserted. */
 static int
 load_insert_batch(KeyTable *self, const LoadRecord *batch, int count, PyObject *entries)
 {

@@ -3,7 +3,7 @@
 
    Creating an object costs several times as much as writing the packed value (packed_builder.h),
    and keys that are created in bulk, from an RDB file or an append-only file, are rarely needed
-   soon. Anything large, damaged or unusual is left to the caller, which also reports the errors. */
+   soon. The caller handles all large, damaged or unusual values, and reports the errors. */
 
 #ifndef SENTRIO_KEYSPACE_LOAD_H
 #define SENTRIO_KEYSPACE_LOAD_H
@@ -12,10 +12,11 @@
 
 #include "keyspace/table.h"
 
-/* load(data, offset, now, earliest, clock, entries) */
+/* KeyTable.load(data, at, now, min_deadline, clock, entries): insert keys from RDB records. */
 PyObject *load_records(KeyTable *self, PyObject *args);
 
-/* create(type, argv, max_count, max_size, now) */
+/* KeyTable.create(kind, words, max_count, max_size, now): create a packed collection from the
+   arguments of a command. */
 PyObject *load_from_command(KeyTable *self, PyObject *const *args, Py_ssize_t nargs);
 
 #endif

@@ -1,7 +1,7 @@
 #include "keyspace/packing.h"
 
-#define PACKING_RING_SIZE 1024 /* small values of each kind that stay objects */
-#define PACKING_MAX_ATTEMPTS 4 /* to find a value that no command holds */
+#define PACKING_RING_SIZE 1024 /* how many values of each kind stay unpacked */
+#define PACKING_MAX_ATTEMPTS 4 /* attempts to find a value to pack that no command is using */
 
 int
 packing_init(KeyTable *self, PyObject *packer)
@@ -56,8 +56,8 @@ packing_accounted(PyObject *value)
     return memory;
 }
 
-/* Return a new reference to a value's container if that is its whole state, or else to None. On
-   failure, return NULL with an exception set. */
+/* Return a new reference to the container of a value's elements if the container is the value's
+   whole state, or else to None. On failure, return NULL with an exception set. */
 static PyObject *
 packing_container_of(PyObject *value)
 {
@@ -74,7 +74,7 @@ packing_bytes_of(Entry *entry)
     return entry_is_external(entry) ? slice_of(entry_object(entry)) : entry_inline_value(entry);
 }
 
-/* Put a key's hash into the ring, and return the oldest one, which it replaces. */
+/* Replace the oldest hash in the ring with a key's hash, and return the replaced hash. */
 static uint32_t
 packing_rotate(RecentValues *recent, uint32_t hash_bits)
 {
@@ -98,8 +98,8 @@ packing_find_object(KeyTable *self, int kind, uint32_t hash_bits)
     return NULL;
 }
 
-/* Pack the value with these hash bits, if it still exists and is small. Return 0 if a command holds
-   it. */
+/* Pack the value of the key with these hash bits, if the key still exists and the value is small.
+   Return 0 if a running command is using the value. */
 static int
 packing_pack(KeyTable *self, int kind, uint32_t hash_bits)
 {
@@ -124,7 +124,7 @@ packing_pack(KeyTable *self, int kind, uint32_t hash_bits)
         self->memory -= memory;
     }
     if (PyErr_Occurred())
-        PyErr_WriteUnraisable(self->unpack); /* It remains an object. */
+        PyErr_WriteUnraisable(self->unpack); /* The value stays unpacked. */
     Py_XDECREF(packed);
     Py_XDECREF(container);
     Py_XDECREF(old);
@@ -147,7 +147,7 @@ packing_record_use(KeyTable *self, uint32_t hash_bits, PyObject *value)
         uint32_t oldest = packing_rotate(recent, hash_bits);
         if (packing_pack(self, kind, oldest))
             return;
-        hash_bits = oldest; /* A running command holds it, so it stays in the ring. */
+        hash_bits = oldest; /* A running command is using this value, so keep it in the ring. */
     }
 }
 
@@ -175,7 +175,8 @@ packing_read(KeyTable *self, Entry *entry)
         PyObject *container = packing_container_of(value);
         if (container == NULL)
             return NULL;
-        int is_free = container != Py_None && Py_REFCNT(container) == 2; /* No iterator holds it. */
+        /* The container can be reused only if no iterator refers to it. */
+        int is_free = container != Py_None && Py_REFCNT(container) == 2;
         Slice packed = packing_bytes_of(entry);
         int ok = !is_free || self->codecs[kind].load(container, packed.data, packed.size);
         Py_DECREF(container);
@@ -226,8 +227,9 @@ packing_store(KeyTable *self, Entry **link, int kind, const unsigned char *packe
     return 1;
 }
 
-/* Unpack an entry's value into the container of another object, and make that object the value. On
-   success, this steals the reference to it. On failure, return 0 with an exception set. */
+/* Unpack an entry's value into `container`, which belongs to the object `value`, and store that
+   object in the entry. On success, this steals the reference to `value`. On failure, return 0 with
+   an exception set. */
 static int
 packing_load_into(KeyTable *self, Entry *entry, PyObject *value, PyObject *container)
 {
@@ -240,7 +242,8 @@ packing_load_into(KeyTable *self, Entry *entry, PyObject *value, PyObject *conta
     return 1;
 }
 
-/* Prefetch what the next calls of packing_recycle() need, which has long left the cache. */
+/* Prefetch the oldest entries of the ring for the next calls of packing_recycle(). They were used
+   so long ago that they are no longer in the CPU cache. */
 static void
 packing_prefetch(KeyTable *self, const RecentValues *recent)
 {
@@ -272,7 +275,8 @@ packing_recycle(KeyTable *self, Entry *entry)
         return NULL;
     unsigned char packed[ALLOC_MAX_SMALL_BYTES];
     size_t size = 0;
-    if (container != Py_None && Py_REFCNT(container) == 2) /* No iterator holds it. */
+    /* The container can be reused only if no iterator refers to it. */
+    if (container != Py_None && Py_REFCNT(container) == 2)
         size = self->codecs[kind].save(container, packed, entry_max_packed_size((*link)->key_size));
     if (!size || !packing_store(self, link, kind, packed, size))
         value = NULL;

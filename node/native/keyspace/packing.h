@@ -1,8 +1,8 @@
 /* Keeps small collections packed (packed.h) in their entries while no command needs them.
 
-   The objects of a small hash take more memory than its fields do. So only the most recently used
-   values of each kind are objects. A ring remembers their keys, and the value whose key drops out
-   of the ring is packed:
+   A small hash takes more memory for its Python objects than for its fields. So only the most
+   recently used values of each kind are kept as objects. A ring records the hashes of their keys,
+   and a value is packed when its key drops out of the ring:
 
        ring   | hash | hash | hash | hash | ...
                        ^ oldest: packed next, and replaced by the newest
@@ -11,7 +11,7 @@
    packed and unpacked. `KeyTable.memory` compensates: packing a value subtracts its attribute
    `accounted`, and unpacking adds it back.
 
-   Most functions here can run Python code, which invalidates links. */
+   Most functions here can run Python code, which invalidates links to entries (table.h). */
 
 #ifndef SENTRIO_KEYSPACE_PACKING_H
 #define SENTRIO_KEYSPACE_PACKING_H
@@ -24,18 +24,18 @@
    exception set. */
 int packing_init(KeyTable *self, PyObject *packer);
 
-/* Release what packing holds. This also works if packing_init() has failed or has not run. */
+/* Free the table's packing state. This also works if packing_init() has failed or has not run. */
 void packing_free(KeyTable *self);
 
-/* Return the kind for a type, or -1 if its values are never packed. */
+/* Return the packed kind (such as PACKED_HASH) of a type, or -1 if its values are never packed. */
 int packing_kind_of(const KeyTable *self, const PyTypeObject *type);
 
 /* Return a new reference to the value, for reading only: a packed value stays packed, and the
    result is a temporary copy. On failure, return NULL with an exception set. */
 PyObject *packing_view(KeyTable *self, Entry *entry);
 
-/* Like packing_view(), but faster: the copy is reused for the next call that finds it released. Its
-   attributes `memory` and `accounted` mean nothing. */
+/* Like packing_view(), but faster: the next call reuses the temporary copy if the caller has
+   released it by then. The copy's attributes `memory` and `accounted` are meaningless. */
 PyObject *packing_read(KeyTable *self, Entry *entry);
 
 /* Return a new reference to the value, for a command that may change it. On failure, return NULL
@@ -46,7 +46,8 @@ PyObject *packing_use(KeyTable *self, Entry *entry);
    it. On failure, return NULL with an exception set. */
 PyObject *packing_unpack(KeyTable *self, Entry *entry);
 
-/* Record that a value has been stored or unpacked, and pack the oldest one of its kind. */
+/* Record that a value has been stored or unpacked, and pack the oldest unpacked value of the same
+   kind. */
 void packing_record_use(KeyTable *self, uint32_t hash_bits, PyObject *value);
 
 #endif

@@ -5,7 +5,7 @@
 #include "keyspace/packing.h"
 
 #define SCAN_MAX_SAMPLED_CHAIN 16 /* Keys further down a chain are never picked at random. */
-#define SCAN_MAX_SLOTS_PER_KEY 10 /* that one call visits for each key that it should return */
+#define SCAN_MAX_SLOTS_PER_KEY 10 /* A SCAN visits at most COUNT times this many slots. */
 #define SCAN_PREFETCH_SLOTS 8
 #define SCAN_END ((int64_t)1 << 32)
 
@@ -53,7 +53,7 @@ scan_random_key(KeyTable *self, PyObject *random)
         PyErr_SetString(PyExc_IndexError, "a random key of an empty table");
         return NULL;
     }
-    /* Slots may have been reserved, but not filled. */
+    /* table_reserve() may have left the table mostly empty, which would make sampling slow. */
     if (self->count * TABLE_MAX_SLOTS_PER_KEY < self->size)
         table_shrink(self, self->size);
     for (;;) {
@@ -71,7 +71,8 @@ scan_random_key(KeyTable *self, PyObject *random)
 
 /* Iteration by slot. */
 
-/* Prefetch the first entries of `count` slots, and the second entries of as many slots before. */
+/* Prefetch the first entry of each of the `count` slots from `start` on, and the second entry of
+   each of the `count` slots before `start`. */
 static void
 scan_prefetch_range(const KeyTable *self, size_t start, size_t count)
 {
@@ -95,7 +96,8 @@ scan_prefetch(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
     Py_RETURN_NONE;
 }
 
-/* Return the next slot, and a list of rows or keys, for the arguments (slot, max_count). */
+/* Implement rows() and keys(), whose arguments are (slot, max_count). Return the next slot, and a
+   list of rows if `as_rows`, or else of keys. */
 static PyObject *
 scan_slots(KeyTable *self, PyObject *args, int as_rows)
 {
@@ -205,7 +207,7 @@ scan_chain(Entry *chain, int64_t start, int64_t from, Py_ssize_t max_count, PyOb
     for (index = 0; index < count && sorted[index].number < from; index++)
         ;
     for (; index < count; index++, max_count--) {
-        /* Keys of equal position stay together. */
+        /* A cursor cannot point between keys with the same position, so return them together. */
         if (max_count <= 0 && sorted[index].number != sorted[index - 1].number) {
             next = sorted[index].number;
             break;

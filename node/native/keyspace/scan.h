@@ -19,28 +19,28 @@
    failure, return NULL with an exception set. */
 PyObject *scan_describe_row(KeyTable *self, Entry *entry);
 
-/* expiring_key(position) */
+/* KeyTable.expiring_key(position): describe the key at an index in the array of expiring keys. */
 PyObject *scan_expiring(KeyTable *self, PyObject *number);
 
-/* random_key(random) */
+/* KeyTable.random_key(random): return a random key. */
 PyObject *scan_random_key(KeyTable *self, PyObject *random);
 
-/* rows(slot, max_count) */
+/* KeyTable.rows(slot, max_count): return the next slot, and the rows of about `max_count` keys. */
 PyObject *scan_rows(KeyTable *self, PyObject *args);
 
-/* keys(slot, max_count) */
+/* KeyTable.keys(slot, max_count): return the next slot, and about `max_count` keys. */
 PyObject *scan_keys(KeyTable *self, PyObject *args);
 
-/* prefetch_slots(slot, count) */
+/* KeyTable.prefetch_slots(slot, count): prefetch the entries of a range of slots. */
 PyObject *scan_prefetch(KeyTable *self, PyObject *const *args, Py_ssize_t nargs);
 
-/* clocks(slot, count) */
+/* KeyTable.clocks(slot, count): return the positions and access clocks of `count` keys. */
 PyObject *scan_clocks(KeyTable *self, PyObject *args);
 
-/* scan(cursor, count) */
+/* KeyTable.scan(cursor, count): return the next SCAN cursor, and about `count` keys. */
 PyObject *scan_from_cursor(KeyTable *self, PyObject *const *args, Py_ssize_t nargs);
 
-/* defragment(slot, lists, values) */
+/* KeyTable.defragment(slot, lists, values): move the entries of a few slots out of sparse slabs. */
 PyObject *scan_defragment(KeyTable *self, PyObject *args);
 
 #endif

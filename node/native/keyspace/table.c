@@ -3,14 +3,14 @@
 #include "base/large_array.h"
 
 #define TABLE_MAX_LOAD 1          /* keys per slot, above which a slot is split */
-#define TABLE_MAX_SHARED_LOAD 2   /* the same while a child shares the memory */
-#define TABLE_MAX_SPLITS 2        /* per insertion */
-#define TABLE_MAX_MERGES 8        /* per deletion */
+#define TABLE_MAX_SHARED_LOAD 2   /* the load limit while a forked child shares the memory */
+#define TABLE_MAX_SPLITS 2        /* slots that one insertion may split */
+#define TABLE_MAX_MERGES 8        /* slots that one deletion may merge */
 #define TABLE_SPARE_CAPACITY 64   /* unused array elements that are not worth freeing */
-#define TABLE_PREFETCH_DISTANCE 8 /* in slots, ahead of the one that is being split */
+#define TABLE_PREFETCH_DISTANCE 8 /* how many slots ahead of a split to prefetch */
 #define TABLE_MAX_RESERVED_SLOTS (1 << 20)
 
-/* What a slot and a deadline count as in `memory`, with an eighth of spare capacity. */
+/* The bytes that a slot and a deadline add to `memory`, including an eighth of spare capacity. */
 #define TABLE_SLOT_BYTES 9
 #define TABLE_DEADLINE_BYTES 18
 
@@ -22,7 +22,8 @@
 _Static_assert(TABLE_MAX_SLOTS *TABLE_SLOT_BYTES < LARGE_ARRAY_MAX_BYTES, "the slots must fit");
 #endif
 
-enum { TABLE_SLOTS_ARRAY, TABLE_EXPIRING_ARRAY, TABLE_DEADLINES_ARRAY }; /* in `is_mapped` */
+/* The indexes of the three arrays in `is_mapped`. */
+enum { TABLE_SLOTS_ARRAY, TABLE_EXPIRING_ARRAY, TABLE_DEADLINES_ARRAY };
 
 int table_is_shared;
 
@@ -69,14 +70,15 @@ table_find(KeyTable *self, PyObject *key)
 
 /* Deadlines. */
 
-/* Set the capacity of both arrays to an eighth more than they hold. Return 0 if out of memory. */
+/* Resize `expiring` and `deadlines` to an eighth more than they hold. Return 0 if out of memory. */
 static int
 table_resize_expiring(KeyTable *self)
 {
     Py_ssize_t before = self->expiring_capacity,
                capacity = self->expiring_count + self->expiring_count / 8 + 8;
     if (capacity < before)
-        self->expiring_capacity = capacity; /* even if only one of them can be resized */
+        /* Record the smaller capacity first, in case only one array can be resized. */
+        self->expiring_capacity = capacity;
     Entry **expiring =
         large_array_resize(self->expiring, before * sizeof *expiring, capacity * sizeof *expiring,
                            &self->is_mapped[TABLE_EXPIRING_ARRAY]);
@@ -188,7 +190,7 @@ table_pop_slot(KeyTable *self)
     return self->slots[--self->size];
 }
 
-/* Merge the last slot into the one that it was split from. */
+/* Merge the last slot back into the slot that it was split from. */
 static void
 table_merge(KeyTable *self)
 {
@@ -224,7 +226,7 @@ table_reserve(KeyTable *self, Py_ssize_t count)
     return 1;
 }
 
-/* Changes. */
+/* Adding, replacing and removing entries. */
 
 void
 table_add(KeyTable *self, Entry *entry, Py_hash_t hash)
@@ -235,7 +237,8 @@ table_add(KeyTable *self, Entry *entry, Py_hash_t hash)
     entry->next = *slot;
     *slot = entry;
     self->count++;
-    /* A split writes to old entries, whose pages a child may share. */
+    /* Split later while a forked child shares the memory: a split writes to old entries, which
+       triggers copy-on-write. */
     Py_ssize_t max_load = table_is_shared ? TABLE_MAX_SHARED_LOAD : TABLE_MAX_LOAD;
     for (int splits = TABLE_MAX_SPLITS; splits && self->count > self->size * max_load; splits--)
         table_split(self);
@@ -251,7 +254,8 @@ table_replace_value(KeyTable *self, Entry **link, PyObject *value)
         entry_should_inline(entry->key_size, value)
             ? size > entry->capacity || size + ENTRY_ALWAYS_INLINE_BYTES < entry->capacity / 2
             : entry->capacity > ENTRY_ALWAYS_INLINE_BYTES;
-    if (needs_resize && Py_REFCNT(entry) == 1) { /* It cannot move if the key index has it. */
+    /* The entry cannot be reallocated while the key index refers to it. */
+    if (needs_resize && Py_REFCNT(entry) == 1) {
         Entry *other = entry_new((Slice){entry->data, entry->key_size}, value, &self->memory);
         if (other == NULL)
             return NULL;
@@ -270,7 +274,7 @@ table_replace_value(KeyTable *self, Entry **link, PyObject *value)
     return old;
 }
 
-/* Remove an entry and release its value, but leave the slots as they are. */
+/* Remove an entry and release its value, without shrinking the table. */
 static void
 table_unlink(KeyTable *self, Entry **link)
 {
@@ -288,7 +292,7 @@ table_remove(KeyTable *self, Entry **link)
 {
     table_unlink(self, link);
     if (self->count == 0) {
-        /* Drop all slots at once, including those that were not merged during a save. */
+        /* Drop all slots at once, including any whose merge was skipped during a snapshot. */
         assert(self->expiring_count == 0);
         self->memory -= (self->size - 1) * TABLE_SLOT_BYTES;
         self->size = self->mask = 1;

@@ -21,39 +21,39 @@
 #include "formats/packed.h"
 #include "keyspace/entry.h"
 
-#define TABLE_MAX_SLOTS_PER_KEY 4 /* With more, slots are merged. */
+#define TABLE_MAX_SLOTS_PER_KEY 4 /* Slots are merged if the table has more per key. */
 #define TABLE_BATCH_KEYS 32       /* how many keys are prefetched together */
 
-/* The recently used values of one kind, which are kept as objects (packing.h). */
+/* The recently used values of one kind, which are kept unpacked (packing.h). */
 typedef struct {
     PyTypeObject *type; /* NULL if the table packs nothing */
     uint32_t *ring;     /* the `hash_bits` of their keys, or NULL before the first use */
     int oldest;         /* an index in `ring` */
-    PyObject *scratch;  /* the object that reads of packed values share, or NULL */
+    PyObject *scratch;  /* the object that packing_read() reuses, or NULL */
 } RecentValues;
 
 typedef struct {
     PyObject_HEAD
     Entry **slots;
-    Py_ssize_t size;     /* slots */
-    Py_ssize_t capacity; /* of the array `slots` */
+    Py_ssize_t size;     /* the number of slots in use */
+    Py_ssize_t capacity; /* the allocated length of `slots` */
     Py_ssize_t mask;     /* the smallest 2**k - 1 that is not below `size` */
-    Py_ssize_t count;    /* entries */
+    Py_ssize_t count;    /* the number of entries */
     Entry **expiring;
     int64_t *deadlines; /* in Unix milliseconds, parallel to `expiring` */
     Py_ssize_t expiring_count;
     Py_ssize_t expiring_capacity;
-    char is_mapped[3]; /* for each of the three arrays (large_array.h) */
-    Py_ssize_t memory; /* in bytes, without values that are objects */
+    char is_mapped[3]; /* whether each of the three arrays is mapped (large_array.h) */
+    Py_ssize_t memory; /* bytes used, not counting values that are ENTRY_OBJECT */
     /* Packing (packing.h). The pointers are NULL in a table that packs nothing. */
     RecentValues recent[PACKED_KINDS];
-    const PackedCodec *codecs; /* by kind */
+    const PackedCodec *codecs; /* indexed by the packed kind */
     PyObject *unpack;          /* Packer.unpack */
     PyObject *limits;          /* Packer.limits */
 } KeyTable;
 
-/* Whether a snapshot's child shares the memory. Tables then avoid writes that would copy pages:
-   they update no clocks, merge no slots, and split slots later. */
+/* Whether a forked child that writes a snapshot shares this process's memory. Tables then avoid
+   writes that would copy pages: they update no clocks, merge no slots, and split slots later. */
 extern int table_is_shared;
 
 /* Initialize a zeroed table. On failure, return 0 with an exception set. */
@@ -125,7 +125,7 @@ int table_set_deadline(KeyTable *self, Entry *entry, int64_t deadline);
 /* Remove an entry's deadline, if it has one. */
 void table_clear_deadline(KeyTable *self, Entry *entry);
 
-/* Changes. */
+/* Adding, replacing and removing entries. */
 
 /* Add an entry whose key is not in the table, stealing the reference. */
 void table_add(KeyTable *self, Entry *entry, Py_hash_t hash);

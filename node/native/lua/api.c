@@ -6,8 +6,8 @@
 LUA_API_FUNCTIONS(LUA_API_DEFINE)
 #undef LUA_API_DEFINE
 
-/* Store the address of a function in a function pointer. Return 0 with ImportError set if it is
-   missing. */
+/* Look up the function `name` in a library, and store its address in the function pointer at
+   `pointer`. Return 0 with ImportError set if the function is missing. */
 static int
 lua_api_find(void *library, const char *path, const char *name, void *pointer)
 {

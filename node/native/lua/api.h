@@ -116,13 +116,13 @@ typedef struct {
     lua_CFunction function;
 } LuaFunction;
 
-/* Look up all functions in the shared library at `path`. On failure, return 0 with ImportError set.
- */
+/* Look up all API functions in the shared library at `path`. On failure, return 0 with ImportError
+   set. */
 int lua_api_connect(const char *path);
 
 /* Set functions as fields of the table on top of the stack. The array ends with a NULL name. The
-   first upvalue of each function is reserved for its buffer (strbuf.h). The second is the value at
-   the stack index `shared`, unless that is 0. */
+   first upvalue of each function is reserved for its buffer (strbuf.h). If `shared` is not 0, the
+   value at that stack index becomes the second upvalue. */
 void lua_api_add_functions(lua_State *L, const LuaFunction *functions, int shared);
 
 #endif

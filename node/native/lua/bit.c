@@ -1,7 +1,7 @@
 #include "lua/bit.h"
 
-/* Return the argument as 32 bits. Adding 2^52 + 2^51 rounds a number to an integer, with ties
-   to even, and leaves its low 32 bits in those of the sum. */
+/* Return the argument as 32 bits. Adding 2^52 + 2^51 rounds a number to an integer, with ties to
+   even, and leaves the integer's low 32 bits in the low bits of the sum's representation. */
 static uint32_t
 bit_check(lua_State *L, int argument)
 {
@@ -37,7 +37,8 @@ bit_bswap(lua_State *L)
     return bit_push(L, bits >> 24 | (bits >> 8 & 0xff00) | (bits & 0xff00) << 8 | bits << 24);
 }
 
-/* These take any number of arguments. BitOp checks them from the last to the second. */
+/* Define a function that combines any number of arguments. Like LuaBitOp, it checks the first
+   argument, and then the others from last to first. */
 #define BIT_COMBINE(name, operator)             \
     static int name(lua_State *L)               \
     {                                           \
@@ -51,7 +52,7 @@ BIT_COMBINE(bit_band, &=)
 BIT_COMBINE(bit_bor, |=)
 BIT_COMBINE(bit_bxor, ^=)
 
-/* The low five bits of the second argument are the distance. */
+/* Define a shift or a rotation. The low five bits of the second argument are the distance. */
 #define BIT_SHIFT(name, result)                   \
     static int name(lua_State *L)                 \
     {                                             \

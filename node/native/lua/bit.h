@@ -1,5 +1,4 @@
-/* The library `bit`: operations on 32 bits, with the results of BitOp.
-   lua/bit.lua is the fallback. */
+/* The Lua library `bit`: operations on 32-bit integers, with the same results as LuaBitOp. */
 
 #ifndef SENTRIO_LUA_BIT_H
 #define SENTRIO_LUA_BIT_H

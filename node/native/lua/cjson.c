@@ -6,11 +6,11 @@
 #include "lua/machine.h"
 #include "lua/strbuf.h"
 
-/* What scripts can set. Each table that cjson.new() returns has options of its own. */
+/* The options that scripts can set. Each table that cjson.new() returns has its own options. */
 typedef struct {
     int sparse_convert; /* Encode sparse arrays as objects instead of refusing them. */
-    int sparse_ratio;   /* An array is sparse if it has so many times more slots than elements, */
-    int sparse_safe;    /* and more slots than this. */
+    int sparse_ratio;   /* An array is sparse if its length exceeds its elements by this factor. */
+    int sparse_safe;    /* An array of up to this length is never sparse. */
     int encode_depth;
     int decode_depth;
     int encode_invalid; /* NaN and infinity: 0 refuses them, 1 writes them, 2 writes null. */
@@ -93,7 +93,8 @@ cjson_encode_number(Strbuf *buffer, const CjsonOptions *options, double number)
         strbuf_add(buffer, word, strlen(word));
         return;
     }
-    /* "%.14g" writes an integer of up to 14 digits as it is. This is many times faster. */
+    /* Fast path: "%.14g" prints an integer of up to 14 digits unchanged, but is many times
+       slower. */
     if (options->precision == 14 && fabs(number) < 1e14 && number == (double)(int64_t)number
         && !(number == 0 && signbit(number))) {
         unsigned char digits[NUMBER_MAX_INT_BYTES];
@@ -117,7 +118,7 @@ cjson_measure_array(lua_State *L, const CjsonOptions *options)
             lua_pop(L, 2);
             return 0;
         }
-        /* In Redis, a conversion that overflows yields the smallest int. */
+        /* As in Redis, a key that overflows an int is converted to INT_MIN. */
         if (key > last)
             last = key <= INT_MAX ? (int)key : INT_MIN;
         count++;
@@ -132,7 +133,8 @@ cjson_measure_array(lua_State *L, const CjsonOptions *options)
     return last > 0 ? last : 0;
 }
 
-/* Add the value on top of the stack, and leave it there. It is in `depth` tables. */
+/* Encode the value on top of the stack without popping it. `depth` is the number of tables that
+   enclose the value. */
 static void
 cjson_encode_value(Strbuf *buffer, const CjsonOptions *options, int depth)
 {
@@ -228,7 +230,7 @@ typedef enum {
     CJSON_STRING,
     CJSON_NUMBER,
     CJSON_BOOLEAN,
-    CJSON_NULL, /* null */
+    CJSON_NULL,
     CJSON_COLON,
     CJSON_COMMA,
     CJSON_END,
@@ -243,12 +245,15 @@ static const char *const cjson_token_names[] = {
 typedef struct {
     CjsonTokenKind kind;
     size_t position;
-    const char *text; /* A string's bytes until the next token, or why the token is invalid. */
+    /* For a string, its bytes, which are valid until the next token is read. For an invalid token,
+       the reason why it is invalid. */
+    const char *text;
     size_t length;
-    double number; /* Also 1 for true and 0 for false. */
+    double number; /* the value of a number; for a boolean, 1 or 0 */
 } CjsonToken;
 
-/* The text ends with a zero byte, as all strings of Lua do, and a zero byte inside ends it, too. */
+/* The state of decoding. Like every Lua string, `text` ends with a zero byte. An embedded zero byte
+   also ends the input. */
 typedef struct {
     lua_State *L;
     const CjsonOptions *options;
@@ -284,7 +289,8 @@ cjson_read_hex(const char *digits)
     return value;
 }
 
-/* Add the character of a \u escape as UTF-8. Return what follows, or NULL if it is invalid. */
+/* Append the character of a \u escape as UTF-8. Return the address after the escape, or NULL if the
+   escape is invalid. */
 static const char *
 cjson_read_unicode(Strbuf *buffer, const char *escape)
 {
@@ -293,7 +299,7 @@ cjson_read_unicode(Strbuf *buffer, const char *escape)
     if (code < 0)
         return NULL;
     escape += 6;
-    if ((code & 0xf800) == 0xd800) { /* The first half of a pair, or a second half alone. */
+    if ((code & 0xf800) == 0xd800) { /* a UTF-16 surrogate, which must be part of a pair */
         if (code >= 0xdc00 || escape[0] != '\\' || escape[1] != 'u')
             return NULL;
         int second = cjson_read_hex(escape + 2);
@@ -387,7 +393,7 @@ cjson_read_number(CjsonReader *reader, CjsonToken *token)
     token->kind = CJSON_NUMBER;
     while (cjson_is_digit(*end) && end - digits < 16)
         value = value * 10 + (*end++ - '0');
-    /* Most numbers are short integers; -0 is not one. */
+    /* Fast path for short integers. Zero is excluded, because "-0" must keep its sign. */
     if (value > 0 && end - digits < 16 && *end != '.' && (*end | 32) != 'e' && (*end | 32) != 'x') {
         token->number = (double)(*at == '-' ? -value : value);
         reader->next = end;
@@ -581,7 +587,8 @@ cjson_decode(lua_State *L)
     return 1;
 }
 
-/* Options: each function sets those that are given, and returns all of its own. */
+/* Option setters. Each setter changes the options that it is given, and returns the current values
+   of all options that it controls. */
 
 static void
 cjson_limit_arguments(lua_State *L, int max)
@@ -597,7 +604,7 @@ cjson_set_integer(lua_State *L, int argument, int *option, int min, int max)
     if (lua_type(L, argument) != LUA_TNIL) {
         int value = (int)luaL_checkinteger(L, argument);
         if (value < min || value > max)
-            luaL_argerror(L, 1, /* Whichever argument it is, as in lua-cjson. */
+            luaL_argerror(L, 1, /* lua-cjson always reports argument 1 here. */
                           lua_pushfstring(L, "expected integer between %d and %d", min, max));
         *option = value;
     }

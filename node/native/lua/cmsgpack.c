@@ -4,7 +4,7 @@
 #include "lua/machine.h"
 #include "lua/strbuf.h"
 
-/* Tables that are nested more deeply are packed as nil. */
+/* Tables that are nested deeper than this are packed as nil. */
 #define CMSGPACK_MAX_DEPTH 16
 
 /* Add a type byte and a big-endian integer of `size` bytes. */
@@ -70,8 +70,8 @@ cmsgpack_pack_string(Strbuf *buffer, const char *text, size_t length)
     strbuf_add(buffer, text, length);
 }
 
-/* Add the header of an array or a map. Its type byte is `fixed` for a length below 16, `first` for
-   one of 16 bits, and `first` + 1 for one of 32 bits. */
+/* Append the header of an array or a map. The type byte is `fixed` plus the length for a length
+   below 16, `first` for a 16-bit length, and `first` + 1 for a 32-bit length. */
 static void
 cmsgpack_pack_length(Strbuf *buffer, int fixed, int first, size_t length)
 {
@@ -83,8 +83,8 @@ cmsgpack_pack_length(Strbuf *buffer, int fixed, int first, size_t length)
         cmsgpack_add_integer(buffer, first + 1, length, 4);
 }
 
-/* Count the elements of the table on top of the stack, and return whether they are an array:
-   whether their keys are 1, 2, 3 ... */
+/* Count the elements of the table on top of the stack. Return whether the table is an array, that
+   is, whether its keys are 1, 2, 3 and so on. */
 static int
 cmsgpack_count_elements(lua_State *L, size_t *count)
 {
@@ -193,7 +193,7 @@ cmsgpack_read_integer(CmsgpackReader *reader, size_t size)
     return number_read_uint(cmsgpack_read(reader, size), size, 1);
 }
 
-/* Push an integer of `size` bytes. Those of eight are signed, too, as in Redis. */
+/* Read and push an integer of `size` bytes. As in Redis, 8-byte integers are always signed. */
 static void
 cmsgpack_unpack_integer(CmsgpackReader *reader, size_t size, int is_signed)
 {
@@ -214,7 +214,8 @@ cmsgpack_unpack_string(CmsgpackReader *reader, size_t length)
 
 static void cmsgpack_unpack_value(CmsgpackReader *reader);
 
-/* Push the table for an array or a map, whose elements are one level deeper. */
+/* Push an empty table for an array or a map. Raise an error if the C stack has no room to unpack
+   another level of nesting. */
 static void
 cmsgpack_open_table(lua_State *L)
 {
@@ -244,7 +245,7 @@ cmsgpack_unpack_map(CmsgpackReader *reader, size_t length)
     while (length-- > 0) {
         cmsgpack_unpack_value(reader);
         cmsgpack_unpack_value(reader);
-        lua_settable(L, -3); /* Refuses nil and NaN as a key. */
+        lua_settable(L, -3); /* This raises an error if the key is nil or NaN. */
     }
 }
 
@@ -328,8 +329,9 @@ cmsgpack_unpack_value(CmsgpackReader *reader)
     }
 }
 
-/* Unpack up to `limit` values from the offset on, and return them after the offset of the next one,
-   or -1 at the end. If both are 0, return all values, without an offset. */
+/* Unpack up to `limit` values, starting at `offset`. The Lua results are the offset of the next
+   value (-1 at the end of the input), followed by the values. If `limit` and `offset` are both 0,
+   the results are all values, without an offset. */
 static int
 cmsgpack_unpack_from(lua_State *L, ptrdiff_t limit, ptrdiff_t offset)
 {

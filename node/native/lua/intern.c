@@ -2,7 +2,7 @@
 
 #include "base/pyutil.h"
 
-/* Lua searches a chain of up to this many strings itself. */
+/* Chains of up to this many strings are not indexed, and Lua searches them itself. */
 #define INTERN_MAX_SHORT_CHAIN 8
 #define INTERN_MIN_SLOTS 64
 
@@ -120,7 +120,7 @@ intern_add_chain(InternIndex *index, InternString *string)
 {
     for (; string != NULL; string = string->next) {
         if (!intern_reserve(index)) {
-            intern_clear(index); /* or the rest of this chain would count as indexed */
+            intern_clear(index); /* Otherwise the rest of this chain would count as indexed. */
             return 0;
         }
         size_t hash = intern_hash_all(intern_text(string), string->length);
@@ -135,11 +135,12 @@ intern_add_chain(InternIndex *index, InternString *string)
     return 1;
 }
 
-/* Remove a block that is about to be freed, if it is an indexed string. */
+/* Remove a block from the index if it is an indexed string. The block is about to be freed. */
 static void
 intern_remove(InternIndex *index, const InternString *block, size_t size)
 {
-    /* Another kind of block may pass this test, but is not in the index. */
+    /* A block that is not a string may pass this test by chance, but the lookup below rejects
+       it. */
     if (size <= sizeof *block || block->type != LUA_TSTRING
         || block->length != size - sizeof *block - 1)
         return;
@@ -159,7 +160,7 @@ intern_remove(InternIndex *index, const InternString *block, size_t size)
     index->count--;
 }
 
-/* Lua's table. */
+/* Redirecting the buckets of Lua's string table. */
 
 static int
 intern_is_crowded(const InternString *string)
@@ -189,7 +190,8 @@ intern_push(InternIndex *index, lua_State *L, const char *text, size_t length)
     if (globals != NULL) {
         unsigned int sample = intern_hash_sample(text, length);
         if (globals->total_bytes >= globals->threshold) {
-            /* The collector must not see a redirected bucket, so it takes its step now. */
+            /* A collector step is due. Trigger it now, because the collector must not see a
+               redirected bucket. */
             lua_pushlstring(L, "", 0);
             lua_pop(L, 1);
         }
@@ -220,8 +222,9 @@ intern_note_allocation(InternIndex *index, void *block, size_t old, size_t new)
         intern_remove(index, block, old);
 }
 
-/* Return whether the string on top of the stack is laid out, hashed and linked as expected, and
-   the collector's fields are where they should be. Each step makes the next one safe to read. */
+/* Return whether the string on top of the stack is laid out, hashed and linked as expected, and the
+   collector's fields are where they should be. Each check makes the memory of the next check safe
+   to read. */
 static int
 intern_check_layout(lua_State *L)
 {

@@ -6,17 +6,18 @@
 /* Lua instructions between two checks of the clock: about 50 microseconds. */
 #define MACHINE_HOOK_INSTRUCTIONS 10000
 
-/* Tables that are nested more deeply do not become replies. */
+/* The deepest nesting of tables that is converted to a reply. Deeper tables become errors. */
 #define MACHINE_MAX_REPLY_DEPTH 200
 
-/* What each value in a result counts towards the memory limit, besides its string. This is no more
-   than Lua itself takes, so only a result that repeats the same values many times can exceed the
-   limit. portable.py has the same figures. */
+/* The bytes that each value and each table in a script's result count towards the memory limit, in
+   addition to the contents of strings. Lua itself uses at least as much, so only a result that
+   repeats the same values many times can exceed the limit. portable.py has the same constants. */
 #define MACHINE_VALUE_BYTES 16
 #define MACHINE_TABLE_BYTES 56
 
-/* The collector frees thousands of small blocks in a row, which overflows the fast lists of malloc.
-   So that many bytes of them are kept for reuse, unless a sanitizer is to see each free(). */
+/* The garbage collector frees thousands of small blocks in a row, which overflows malloc's fast
+   free lists. So up to this many bytes of freed blocks are cached for reuse. The cache is disabled
+   with AddressSanitizer, which must see each free(). */
 #ifdef __SANITIZE_ADDRESS__
 #define MACHINE_MAX_SPARE_BYTES 0
 #else
@@ -26,23 +27,26 @@
 
 #define MACHINE_NO_MEMORY "not enough memory"
 
-/* Kinds of functions, as in conversion.py. */
+/* Flags for the Python functions that scripts can call. conversion.py explains them. */
 #define MACHINE_RAISING 1
 #define MACHINE_SILENT 2
 #define MACHINE_REGISTERING 4
 
 /* Keys in Lua's registry. */
 #define MACHINE_API_KEY "sentrio.api"
-#define MACHINE_RUNNER_KEY (-7) /* faster than a name. luaL_ref() uses no negative numbers. */
+/* An integer key is faster than a name. It cannot collide with references, because luaL_ref() uses
+   no negative numbers. */
+#define MACHINE_RUNNER_KEY (-7)
 
 typedef struct {
     PyObject_HEAD
     lua_State *L;
     PyObject *make;
     PyObject *pause;
-    PyObject *clock;     /* returns the time in the nanoseconds of `pause_at` */
-    PyObject *runtime;   /* lupa's owner of the state */
-    PyObject *functions; /* keeps alive those that Lua holds as light userdata */
+    PyObject *clock;   /* returns the current time in nanoseconds, to compare with `pause_at` */
+    PyObject *runtime; /* the lupa runtime, which owns the Lua state */
+    /* Keeps alive the Python functions that Lua refers to as light userdata. */
+    PyObject *functions;
     long long pause_at;
     char resp3;
     InternIndex strings;
@@ -53,31 +57,36 @@ typedef struct {
     size_t spare_bytes;
     Py_ssize_t used;
     Py_ssize_t limit;
-    Py_ssize_t stack_limit; /* bytes of the C stack for a script; 0: no limit */
-    /* The running script. */
+    Py_ssize_t stack_limit; /* the bytes of C stack that a script may use; 0 for no limit */
+    /* The state of the running script. */
     char running;
-    uintptr_t stack_base; /* where the C stack was when it began */
-    int number;           /* of its function in the registry */
-    int passing;          /* whether keys and arguments are parameters, rather than KEYS and ARGV */
+    uintptr_t stack_base; /* the position of the C stack when the script began */
+    int number;           /* the reference to the script's function in Lua's registry */
+    /* Whether the keys and arguments are passed as parameters, rather than as the globals KEYS and
+       ARGV. */
+    int passing;
     PyObject *keys;
     PyObject *arguments;
     PyObject *result;
     Py_ssize_t copied; /* bytes of the result that have been copied to Python */
-    PyObject *reply;   /* that of the function that was called last */
-    PyObject *stop;    /* the error that ends the script, and the line that it was at */
+    PyObject *reply;   /* the reply of the last Python function that the script called */
+    /* The error that aborts the script, or NULL. `source` and `line` say where the script was. */
+    PyObject *stop;
     char source[sizeof(((lua_Debug *)0)->short_source)];
     int line;
-    char fail_allocations; /* to raise an error that no handler can intercept */
-    /* Allocations ignore the limit, because an error would leak Python objects, or leave Lua's
-       registry half updated, which loses functions. */
+    /* Whether allocations fail on purpose, to raise an error that no error handler can
+       intercept. */
+    char fail_allocations;
+    /* Whether allocations ignore the memory limit. This is set where a memory error would leak
+       Python objects, or leave Lua's registry half updated and so lose functions. */
     char limit_suspended;
-    char may_have_stopped; /* the garbage collector */
+    char may_have_stopped; /* whether the script may have stopped the garbage collector */
 } Machine;
 
 #define MACHINE_INTERNAL_ERROR "ERR internal error, see the server's log"
 
-static Machine *machine_current; /* the one whose script runs */
-/* The last state that has loaded the libraries, in this thread. */
+static Machine *machine_current; /* the Machine whose script is running */
+/* The Lua state that most recently loaded the libraries in this thread. */
 static _Thread_local lua_State *machine_last_opened;
 
 static void *
@@ -112,7 +121,8 @@ machine_has_c_stack(size_t more)
 {
     if (machine_current == NULL || !machine_current->running || machine_current->stack_limit == 0)
         return 1;
-    /* The stack grows downwards, and a greenlet returns to the same addresses. */
+    /* The stack grows downwards. `stack_base` stays valid across greenlet switches, because a
+       greenlet resumes at the same addresses. */
     size_t used = machine_current->stack_base - (uintptr_t)__builtin_frame_address(0);
     return used + more <= (size_t)machine_current->stack_limit;
 }
@@ -127,7 +137,7 @@ machine_push_string(lua_State *L, const char *text, size_t length)
         lua_pushlstring(L, text, length);
 }
 
-/* From Python to Lua. */
+/* Converting values for calls between Python and Lua. */
 
 static void
 machine_push(lua_State *L, PyObject *value)
@@ -187,8 +197,9 @@ machine_to_dict(lua_State *L, int table, int depth)
     return fields;
 }
 
-/* Convert an argument for a Python function: a string to bytes, a number to a float. Registering
-   functions get a Lua function as its number in the registry, and a table as a dict. */
+/* Convert an argument for a Python function: a string to bytes, a number to a float. If `kind` has
+   MACHINE_REGISTERING, also convert a Lua function to its reference in the registry, and a table to
+   a dict. */
 static PyObject *
 machine_to_argument(lua_State *L, int index, int kind, int depth)
 {
@@ -216,19 +227,19 @@ machine_to_argument(lua_State *L, int index, int kind, int depth)
 
 static void machine_hook(lua_State *L, lua_Debug *event);
 
-/* Abort the script. Its pcall can catch the error, but it is raised again at the next line, and
-   whenever the script calls a Python function. */
+/* Abort the script. The script can catch the error with pcall, but the error is raised again at the
+   next line, and whenever the script calls a Python function. */
 static void
 machine_abort(lua_State *L, Machine *self)
 {
     lua_sethook(L, machine_hook, LUA_MASKLINE | LUA_MASKCOUNT, MACHINE_HOOK_INSTRUCTIONS);
-    /* Raise a memory error. For any other, Lua would run the handler of the script's xpcall without
-       this hook, and the script could stay there forever. */
+    /* Raise a memory error. For any other error, Lua would run the handler of the script's xpcall
+       with this hook disabled, and the handler could loop forever. */
     self->fail_allocations = 1;
     lua_newuserdata(L, 1);
 }
 
-/* Return whether the time has come to call `pause`. If the clock fails, it has. */
+/* Return whether it is time to call `pause`. Also return true if reading the clock fails. */
 static int
 machine_is_pause_due(Machine *self)
 {
@@ -242,7 +253,9 @@ machine_is_pause_due(Machine *self)
     return now_ns >= self->pause_at;
 }
 
-/* Called every few instructions, and at each line once the script has to end. */
+/* Lua's debug hook: call `pause` when it is due, and abort the script if `pause` returns an error.
+   The hook runs every MACHINE_HOOK_INSTRUCTIONS instructions, and at every line once the script is
+   being aborted. */
 static void
 machine_hook(lua_State *L, lua_Debug *event)
 {
@@ -270,13 +283,14 @@ machine_hook(lua_State *L, lua_Debug *event)
     machine_abort(L, self);
 }
 
-/* Abort the script from within a function that it has called, if `pause` still says so. */
+/* Run the hook from within a function that the script has called, so that the script is aborted at
+   the line of the call if `pause` returns an error. */
 static void
 machine_abort_caller(lua_State *L)
 {
     lua_Debug event;
     int level = 0;
-    do { /* functions written in C have no line */
+    do { /* Skip C functions, which have no line number. */
         if (!lua_getstack(L, ++level, &event)) {
             lua_getstack(L, 0, &event);
             break;
@@ -286,8 +300,8 @@ machine_abort_caller(lua_State *L)
     machine_hook(L, &event);
 }
 
-/* Raise an error if copies of the arguments would exceed the limit. Lua stores a string only once,
-   however often it is passed. */
+/* Raise an error if copying the arguments to Python would exceed the memory limit. Lua stores a
+   string only once however often it is passed, but each argument becomes a separate copy. */
 static void
 machine_check_arguments(lua_State *L, Machine *self, int count)
 {
@@ -298,8 +312,8 @@ machine_check_arguments(lua_State *L, Machine *self, int count)
         luaL_error(L, MACHINE_NO_MEMORY);
 }
 
-/* Call a function of Python with the list of arguments. Its upvalues are the Machine, the function
-   and its kind. */
+/* Call a Python function with a list of the Lua arguments. The upvalues are the Machine, the Python
+   function and its flags. */
 static int
 machine_call_python(lua_State *L)
 {
@@ -346,9 +360,10 @@ machine_call_python(lua_State *L)
     return 1;
 }
 
-/* From Lua to Python. */
+/* Converting a script's result from Lua to Python. */
 
-/* Push a field of the table on top of the stack. Return whether it has the type. */
+/* If the table on top of the stack has a field with this name and type, push the field and return
+   1. Otherwise push nothing and return 0. */
 static int
 machine_has_field(lua_State *L, const char *name, int type)
 {
@@ -360,7 +375,8 @@ machine_has_field(lua_State *L, const char *name, int type)
     return 0;
 }
 
-/* Count the value on top of the stack as copied. Return whether the result is within the limit. */
+/* Add the size of the value on top of the stack to `copied`. Return whether the script's result is
+   still within the memory limit. */
 static int
 machine_count_copy(Machine *self, lua_State *L)
 {
@@ -373,14 +389,15 @@ machine_count_copy(Machine *self, lua_State *L)
 
 static PyObject *machine_pop_reply(Machine *self, lua_State *L, int depth);
 
-/* Pop the table on top of the stack. Return its keys, and the values between them if wanted. */
+/* Pop the table on top of the stack, and return a list of its keys. If `values` is 1, each key is
+   followed by its value. */
 static PyObject *
 machine_pop_fields(Machine *self, lua_State *L, int depth, int values)
 {
     PyObject *items = PyList_New(0);
     lua_pushnil(L);
     while (items != NULL && lua_next(L, -2)) {
-        /* The key must remain as it is, and on top, for the next step. */
+        /* Convert copies, because lua_next() needs the original key on top of the stack. */
         for (int part = 0; part <= values; part++) {
             lua_pushvalue(L, part == 0 ? -2 : -1);
             if (!py_list_append_new(items, machine_pop_reply(self, L, depth - 1)))
@@ -419,7 +436,7 @@ machine_pop_string(Machine *self, lua_State *L)
     return result;
 }
 
-/* Pop the table on top of the stack, and return the reply that it stands for. */
+/* Pop the table on top of the stack, and convert it to a reply. */
 static PyObject *
 machine_pop_table(Machine *self, lua_State *L, int depth)
 {
@@ -467,8 +484,8 @@ machine_pop_table(Machine *self, lua_State *L, int depth)
     return items;
 }
 
-/* Pop the value on top of the stack, and return the reply that it stands for. Return NULL without
-   an exception if the result is too large. */
+/* Pop the value on top of the stack, and convert it to a reply. Return NULL without an exception if
+   the result is too large. */
 static PyObject *
 machine_pop_reply(Machine *self, lua_State *L, int depth)
 {
@@ -488,7 +505,7 @@ machine_pop_reply(Machine *self, lua_State *L, int depth)
         break;
     case LUA_TNUMBER:
         number = lua_tonumber(L, -1);
-        /* NaN, and what does not fit, become the smallest integer, as on x86. */
+        /* NaN and numbers that are out of range become LLONG_MIN, as with a cast on x86. */
         int fits = number >= -0x1p63 && number < 0x1p63;
         result = PyLong_FromLongLong(fits ? (long long)number : LLONG_MIN);
         break;
@@ -511,16 +528,16 @@ machine_pop_reply(Machine *self, lua_State *L, int depth)
     return result;
 }
 
-/* Pop an error that interpreter.lua has annotated. Return its message, whether it has been counted,
-   and, if they are known, the source and the line.
+/* Pop an error that interpreter.lua has annotated. Return its message, whether the error statistics
+   already include it, and its source and line if they are known.
 
-   The table may be the script's, with metamethods. They are not called: an error in them could end
-   the process. */
+   The error may be a table with metamethods that the script has created. The metamethods are
+   bypassed, because an error in one of them could terminate the process. */
 static PyObject *
 machine_pop_failure(lua_State *L)
 {
     size_t length = 0;
-    if (lua_type(L, -1) != LUA_TTABLE) { /* no memory for an explanation */
+    if (lua_type(L, -1) != LUA_TTABLE) { /* There was no memory to annotate the error. */
         const char *text = lua_tolstring(L, -1, &length);
         PyObject *failure = Py_BuildValue("(NOOi)", PyBytes_FromFormat("ERR %s", text ? text : "?"),
                                           Py_False, Py_None, 0);
@@ -606,8 +623,9 @@ machine_run(Machine *self, PyObject *const *args, Py_ssize_t nargs)
         self->result = PyErr_Occurred() ? NULL : machine_pop_failure(L);
     }
     lua_settop(L, top);
-    lua_sethook(L, NULL, 0, 0); /* lupa runs Lua without holding the lock */
-    /* Restarting also makes the collector take a step, which costs as much as a short script. */
+    lua_sethook(L, NULL, 0, 0); /* lupa runs Lua without the GIL, which the hook needs. */
+    /* Restart the collector only if necessary: a restart makes it take a step, which costs as much
+       as a short script. */
     if (self->may_have_stopped)
         lua_gc(L, LUA_GCRESTART, 0);
     self->may_have_stopped = 0;
@@ -637,7 +655,7 @@ machine_define(Machine *self, PyObject *args)
     Py_RETURN_NONE;
 }
 
-/* keep(function): return the number by which `run` knows a function. */
+/* keep(function): store a function in the registry, and return the number to pass to `run`. */
 static int
 machine_keep(lua_State *L)
 {
@@ -646,7 +664,8 @@ machine_keep(lua_State *L)
     return 1;
 }
 
-/* prepare(handler, globals): keep what machine_run_protected() needs. */
+/* prepare(handler, globals): store the error handler and the globals for
+   machine_run_protected(). */
 static int
 machine_prepare(lua_State *L)
 {
@@ -673,7 +692,8 @@ machine_open(lua_State *L)
     lua_getfield(L, LUA_GLOBALSINDEX, "collectgarbage");
     lua_CFunction original = lua_tocfunction(L, -1);
     lua_pop(L, 1);
-    if (original != NULL && original != machine_collectgarbage) { /* not if it is opened again */
+    /* Wrap collectgarbage(), unless an earlier call has already wrapped it. */
+    if (original != NULL && original != machine_collectgarbage) {
         machine_lua_collectgarbage = original;
         lua_pushcclosure(L, machine_collectgarbage, 0);
         lua_setfield(L, LUA_GLOBALSINDEX, "collectgarbage");
@@ -729,7 +749,7 @@ machine_dealloc(Machine *self)
             self->spare[size] = *(void **)block;
             self->allocate(self->allocator, block, size, 0);
         }
-    /* This closes the state. */
+    /* Releasing the runtime closes the Lua state. */
     Py_CLEAR(self->runtime);
     Py_CLEAR(self->functions);
     Py_CLEAR(self->make);

@@ -5,8 +5,8 @@
    functions that scripts call can use Python objects directly. The callback `pause` may switch to
    another greenlet and back, with all frames of the script on the C stack.
 
-   A Lua error unwinds C functions with longjmp(). So whatever that would leak is either stored in
-   the Machine, or used only while the memory limit is suspended. */
+   A Lua error unwinds C functions with longjmp(). So any resource that an error would leak is
+   either stored in the Machine, or used only while the memory limit is suspended. */
 
 #ifndef SENTRIO_LUA_MACHINE_H
 #define SENTRIO_LUA_MACHINE_H
@@ -17,14 +17,16 @@
 
 extern PyTypeObject machine_type;
 
-/* Push the table that interpreter.lua needs. The next Machine of this thread will belong to `L`. */
+/* Push the table that interpreter.lua needs. The next Machine that this thread creates will use the
+   state `L`. */
 void machine_open(lua_State *L);
 
 /* Return whether the running script may use `more` bytes of the C stack beyond the caller's frame.
    Every function that recurses on a script's input must check this. */
 int machine_has_c_stack(size_t more);
 
-/* Do what lua_pushlstring() does. Use it for all data, which may have many similar strings. */
+/* Push a string like lua_pushlstring(). Use this for all user data, because it stays fast when many
+   long strings are similar (intern.h). */
 void machine_push_string(lua_State *L, const char *text, size_t length);
 
 #endif

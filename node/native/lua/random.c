@@ -29,7 +29,8 @@ random_next(lua_State *L)
     }
     if (first > last)
         return luaL_argerror(L, count, "interval is empty");
-    /* The size of an interval that is too large for an int is negative, as in Redis. */
+    /* As in Redis, the size overflows and becomes negative if the interval is too large for an
+       int. */
     int size = (int)((uint32_t)last - (uint32_t)first + 1);
     lua_pushnumber(L, floor(fraction * size) + first);
     return 1;

@@ -1,5 +1,5 @@
-/* math.random and math.randomseed, with the 48-bit generator of lrand48(), which Redis uses. As
-   there, integer arguments are truncated to 32 bits. */
+/* math.random and math.randomseed, with the 48-bit generator of lrand48(), which Redis uses. As in
+   Redis, integer arguments are truncated to 32 bits. */
 
 #ifndef SENTRIO_LUA_RANDOM_H
 #define SENTRIO_LUA_RANDOM_H

@@ -2,7 +2,7 @@
 
 #include "lua/machine.h"
 
-/* If the first argument is a view, push its real table. */
+/* If the first argument is a read-only view, push the real table behind it and return 1. */
 static int
 seal_push_real(lua_State *L)
 {
@@ -14,7 +14,8 @@ seal_push_real(lua_State *L)
     return 0;
 }
 
-/* Call a function that reads a table. */
+/* Wrap a function that reads a table, so that it gets the real table instead of a read-only
+   view. */
 static int
 seal_read(lua_State *L)
 {
@@ -23,7 +24,7 @@ seal_read(lua_State *L)
     return lua_tocfunction(L, lua_upvalueindex(1))(L);
 }
 
-/* Call a function that changes a table. */
+/* Wrap a function that changes a table, so that it raises an error for a read-only view. */
 static int
 seal_write(lua_State *L)
 {
@@ -34,8 +35,8 @@ seal_write(lua_State *L)
     return lua_tocfunction(L, lua_upvalueindex(1))(L);
 }
 
-/* unpack(). The overflow of an int defeats Lua's own check of the range, and it would write beyond
-   its stack (CVE-2025-46817). */
+/* Wrap unpack() with a check of the range. Lua's own check can overflow an int, and Lua would then
+   write beyond its stack (CVE-2025-46817). */
 static int
 seal_unpack(lua_State *L)
 {
@@ -52,9 +53,10 @@ seal_unpack(lua_State *L)
 /* A generous estimate of the C stack for one level of pattern matching, as in portable.lua. */
 #define SEAL_MATCH_FRAME_BYTES 256
 
-/* string.find(), match(), gmatch() and gsub(). Lua 5.1 recurses without a limit for each quantifier
-   and parenthesis of a pattern. Those that are escaped count, too: the estimate must never be too
-   low. The second upvalue says whether a fourth argument turns patterns off. */
+/* Wrap string.find(), match(), gmatch() or gsub() with a check of the C stack. Lua 5.1 recurses
+   without a limit for each quantifier and parenthesis of a pattern. Escaped characters are counted
+   too, because the estimate must never be too low. The second upvalue says whether a fourth
+   argument disables pattern matching, as it does for find(). */
 static int
 seal_match(lua_State *L)
 {
@@ -71,7 +73,8 @@ seal_match(lua_State *L)
     return lua_tocfunction(L, lua_upvalueindex(1))(L);
 }
 
-/* pairs(), which returns Lua's own `next` for all tables but views. */
+/* Replace pairs(). Return the wrapped `next` for a read-only view, and Lua's own `next` for any
+   other table. */
 static int
 seal_pairs(lua_State *L)
 {
@@ -83,19 +86,22 @@ seal_pairs(lua_State *L)
     return 3;
 }
 
-/* pcall(). Errors of redis.call are tables with a field `err`, and pcall returns that string. */
+/* Replace pcall(). An error of redis.call is a table with a field `err`, and this pcall returns the
+   string in that field instead of the table. */
 static int
 seal_pcall(lua_State *L)
 {
     int count = lua_gettop(L);
-    lua_pushboolean(L, 1); /* The first result. Without arguments, Redis calls it. */
+    /* Push the first result. If pcall has no arguments, this value is called, as in Redis. */
+    lua_pushboolean(L, 1);
     if (count > 0)
         lua_insert(L, 1);
     if (lua_pcall(L, count > 0 ? count - 1 : 0, LUA_MULTRET, 0) == 0)
         return lua_gettop(L);
     int error = lua_gettop(L);
     if (lua_type(L, error) == LUA_TTABLE) {
-        lua_getfield(L, error, "err"); /* If it is no string, Redis returns it after the table. */
+        /* As in Redis, an `err` that is not a string or a number is returned after the table. */
+        lua_getfield(L, error, "err");
         if (lua_type(L, -1) == LUA_TSTRING || lua_type(L, -1) == LUA_TNUMBER)
             lua_replace(L, error);
     }
@@ -104,8 +110,9 @@ seal_pcall(lua_State *L)
     return lua_gettop(L) - error + 1;
 }
 
-/* Call a function that compiles code, with arguments that the converter has rewritten. The compiled
-   function gets the environment of scripts. */
+/* Wrap a function that compiles code, such as loadstring(). The converter (the second upvalue)
+   rewrites the arguments first. The compiled function gets the scripts' environment (the third
+   upvalue). */
 static int
 seal_compile(lua_State *L)
 {
@@ -120,7 +127,7 @@ seal_compile(lua_State *L)
     return results;
 }
 
-/* Each of these returns a wrapper that has its arguments as upvalues:
+/* Factories for the wrappers. Each factory returns a wrapper whose upvalues are its arguments:
 
        reading(function, views)      compiling(function, converter, environment)
        writing(function, views)      matching(function, has plain mode)

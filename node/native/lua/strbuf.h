@@ -4,9 +4,9 @@
                                 ^ data     ^ length ^ capacity
 
    The bytes are in a userdata, so Lua counts them as its memory, and frees them if an error unwinds
-   the function. A small one stays in the upvalue for the next call. No function runs Lua code while
-   it writes, so calls cannot overlap. Growing needs a free stack slot, and may raise a Lua error.
- */
+   the function. A small buffer stays in the upvalue for the next call. No function runs Lua code
+   while it writes to its buffer, so calls cannot overlap. Growing needs a free stack slot, and may
+   raise a Lua error. */
 
 #ifndef SENTRIO_LUA_STRBUF_H
 #define SENTRIO_LUA_STRBUF_H

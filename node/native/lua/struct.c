@@ -17,7 +17,7 @@ typedef struct {
     size_t alignment;
 } StructFormat;
 
-/* Read digits. Return `fallback` if there are none. */
+/* Read a decimal count from the format. Return `fallback` if no digit follows. */
 static int
 struct_read_count(StructFormat *format, int fallback)
 {
@@ -33,7 +33,8 @@ struct_read_count(StructFormat *format, int fallback)
     return count;
 }
 
-/* Read the rest of an option, and return its size: 0 for those without a fixed one. */
+/* Read the count that follows an option, if any, and return the option's size in bytes. Return 0
+   for an option without a fixed size. */
 static size_t
 struct_read_size(StructFormat *format, char option)
 {
@@ -104,7 +105,7 @@ struct_apply_control(StructFormat *format, char option)
     }
 }
 
-/* Return a number as 64 bits: as Redis does it on x86-64, also for numbers that do not fit. */
+/* Convert a number to a 64-bit integer as Redis does on x86-64, even if it is out of range. */
 static uint64_t
 struct_to_bits(double number)
 {
@@ -131,7 +132,7 @@ struct_pack(lua_State *L)
     int argument = 2;
     Strbuf buffer;
     strbuf_open(&buffer, L);
-    lua_pushnil(L); /* Errors then report a missing argument as nil. */
+    lua_pushnil(L); /* With this, errors report a missing argument as nil. */
     while (*format.next) {
         char option = *format.next++;
         size_t size = struct_read_size(&format, option);
@@ -214,7 +215,8 @@ struct_unpack(lua_State *L)
         case 'l':
         case 'i': {
             uint64_t bits = number_read_uint(bytes, size, format.big_endian);
-            /* Redis shifts by more than 63 for larger sizes, and gets this on x86-64. */
+            /* For sizes above 8 bytes, Redis shifts by more than 63 bits, and x86-64 takes the
+               distance modulo 64. */
             uint64_t signs = ~(uint64_t)0 << ((size * 8 - 1) & 63);
             if (bits & signs)
                 bits |= signs;

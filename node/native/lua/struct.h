@@ -1,6 +1,5 @@
-/* The library `struct`: numbers and strings in binary formats, with the results and errors of
-   struct 0.2 in Redis, also for formats that make little sense.
-   lua/struct.lua is the fallback. */
+/* The Lua library `struct`: numbers and strings in binary formats. Its results and errors match
+   struct 0.2 in Redis, even for nonsensical formats. */
 
 #ifndef SENTRIO_LUA_STRUCT_H
 #define SENTRIO_LUA_STRUCT_H

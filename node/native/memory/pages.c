@@ -3,9 +3,13 @@
 #include "base/huge_pages.h"
 
 #define PAGES_PER_CHUNK (HUGE_PAGE_BYTES / PAGES_UNIT_BYTES)
-#define PAGES_SMALL_CHUNKS 16        /* at the start of the range; never huge pages */
-#define PAGES_MAX_SPLIT_CHUNKS 16384 /* Each may add two mappings, and Linux allows 65,530. */
-#define PAGES_MAX_FREE_IN_HUGE 16    /* A chunk with no more free pages is made huge again. */
+/* The first chunks of the range never use huge pages, so that a small server stays small. */
+#define PAGES_SMALL_CHUNKS 16
+/* The limit for chunks that are split into small pages. Each such chunk may add two memory
+   mappings, and Linux allows 65,530. */
+#define PAGES_MAX_SPLIT_CHUNKS 16384
+/* A split chunk becomes a huge page again when it has at most this many free pages. */
+#define PAGES_MAX_FREE_IN_HUGE 16
 #define PAGES_MAPPING (MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE)
 #ifdef HUGE_PAGES_SUPPORTED
 #define PAGES_ADVISE(from, size, huge) madvise(from, size, (huge) ? MADV_HUGEPAGE : MADV_NOHUGEPAGE)
@@ -13,20 +17,21 @@
 #define PAGES_ADVISE(from, size, huge)
 #endif
 
-/* The lengths of three runs of free pages, in the part of the range below a node of the tree. */
+/* The lengths of the first, the longest and the last run of free pages in the part of the range
+   that a node of the tree covers. */
 typedef struct {
-    uint32_t first, longest, last; /* `first` and `last` touch the ends, and may be 0 */
+    uint32_t first, longest, last; /* `first` and `last` are 0 if the page at that end is in use. */
 } PagesRuns;
 
 char *pages_base;
 size_t pages_range_bytes, pages_used_count, pages_dirty_count;
 
 static uint64_t *pages_free_bits, *pages_dirty_bits;
-static size_t pages_word_count; /* of each bitmap; a power of two */
+static size_t pages_word_count; /* the words in each bitmap; a power of two */
 static PagesRuns *pages_tree;   /* Node n has the children 2n and 2n + 1. A leaf covers a word. */
-static char *pages_is_split;    /* for each chunk: whether it was made to use small pages */
+static char *pages_is_split;    /* for each chunk, whether it has been split into small pages */
 static size_t pages_chunk_count, pages_split_count, pages_first_huge;
-static size_t pages_dirty_end; /* No chunk from this one on has dirty pages. */
+static size_t pages_dirty_end; /* No chunk at this index or above has dirty pages. */
 
 void *
 pages_map_table(size_t size)
@@ -81,7 +86,7 @@ pages_summarize(size_t word)
     }
 }
 
-/* Set the state of consecutive pages, which are all free or all not. */
+/* Mark consecutive pages as free or as used. They must all be in the opposite state. */
 static void
 pages_mark(size_t page, size_t count, int is_free, int is_dirty)
 {
@@ -165,7 +170,8 @@ pages_free(char *run, size_t count)
     pages_dirty_end = Py_MAX(pages_dirty_end, (page + count - 1) / PAGES_PER_CHUNK + 1);
 }
 
-/* Release the system's pages, which may be larger than ours, that lie within these. */
+/* Release the pages from `first` to before `end` to the system. The system's pages may be larger
+   than ours, and only those that lie entirely within the range are released. */
 static void
 pages_discard(size_t first, size_t end)
 {
@@ -174,7 +180,7 @@ pages_discard(size_t first, size_t end)
     if (from < to)
 #ifdef __linux__
         madvise(pages_base + from, to - from, MADV_DONTNEED);
-#else /* Elsewhere, that advice leaves the pages resident. */
+#else /* On other systems, MADV_DONTNEED leaves the pages resident. */
         mmap(pages_base + from, to - from, PROT_READ | PROT_WRITE, PAGES_MAPPING | MAP_FIXED, -1,
              0);
 #endif

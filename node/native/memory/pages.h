@@ -1,13 +1,16 @@
-/* Runs of 4 kB pages from one reserved range of addresses, and their return to the system.
+/* The page allocator: allocates runs of 4 kB pages from one reserved range of addresses, and
+   returns free pages to the system.
 
        | chunk 0: 512 pages      | chunk 1                 | ... | not committed yet ...
        | run | free | run        | run        | dirty | run |
 
-   A free page is *dirty* until it is released. The lowest run that fits is taken, so the end of the
-   range empties first. A binary tree over the bitmap of free pages finds it.
+   A free page is *dirty* until it is released to the system. An allocation takes the lowest free
+   run that fits, so the end of the range empties first. A binary tree over the bitmap of free pages
+   finds that run.
 
-   Chunks are huge pages (huge_pages.h), except the first few, so that a small server stays small,
-   and except those with released pages, which the kernel would otherwise fill again. */
+   Chunks are huge pages (huge_pages.h), with two exceptions. The first few chunks use small pages,
+   so that a small server stays small. Chunks with released pages also use small pages, because the
+   kernel would otherwise fill the released pages again. */
 
 #ifndef SENTRIO_MEMORY_PAGES_H
 #define SENTRIO_MEMORY_PAGES_H
@@ -23,7 +26,8 @@ extern size_t pages_used_count, pages_dirty_count;
 /* Map zeroed memory that takes space only where it is written. Return NULL on failure. */
 void *pages_map_table(size_t size);
 
-/* Reserve the range. Return 0 on failure. No function here sets an exception. */
+/* Reserve the allocator's range of addresses. Return 0 on failure. No function in this file sets an
+   exception. */
 int pages_init(void);
 
 /* Return the address of `count` consecutive pages, or NULL if out of memory. */
@@ -32,7 +36,8 @@ char *pages_alloc(size_t count);
 /* Free a run. Its pages become dirty. */
 void pages_free(char *run, size_t count);
 
-/* Release the free pages of the last chunk that has dirty ones. Return how many were dirty. */
+/* Find the last chunk that has dirty pages, and release its free pages to the system. Return how
+   many of them were dirty. */
 size_t pages_release_chunk(void);
 
 #endif

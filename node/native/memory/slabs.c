@@ -19,21 +19,25 @@
 
 typedef struct Slab {
     _Alignas(16) void *free;      /* a list of free blocks, each pointing to the next */
-    struct Slab *next, *previous; /* in the ring of its class; `next` is NULL outside it */
+    struct Slab *next, *previous; /* links in the size class's ring; `next` is NULL if unlinked */
     uint32_t block_size, page_count;
-    uint32_t used, listed, capacity; /* blocks. The first `listed` have been put into `free`. */
+    /* Numbers of blocks. The free list is built lazily: only the first `listed` blocks have ever
+       been put into it. */
+    uint32_t used, listed, capacity;
 } Slab;
 
 typedef struct {
-    Slab ring;   /* heads all slabs with free blocks, and has the sizes of a new one */
+    /* The head of the ring of slabs with free blocks, and the template for the header of a new
+       slab. */
+    Slab ring;
     Slab *spare; /* the last slab that became empty, or NULL */
 } SlabsClass;
 
 size_t slabs_unused_bytes;
 static SlabsClass slabs_classes[SLABS_CLASS_COUNT];
 static uint8_t slabs_class_indexes[SLABS_MAX_CLASS_BYTES / 16];
-static uint8_t
-    *slabs_page_offsets; /* for each page in which a block starts, its index in the slab */
+/* For each page in which a block starts, the index of that page within its slab. */
+static uint8_t *slabs_page_offsets;
 static PyMemAllocatorEx slabs_previous[2];
 
 static inline SlabsClass *
@@ -42,7 +46,7 @@ slabs_class_of(size_t size)
     return &slabs_classes[slabs_class_indexes[(size - 1) / 16]];
 }
 
-/* Return the slab of a block, or NULL if the block is not ours. */
+/* Return the slab of a block, or NULL if another allocator owns the block. */
 static inline Slab *
 slabs_find(const void *block)
 {
@@ -68,7 +72,7 @@ slabs_unlink(Slab *slab)
     slab->next = NULL;
 }
 
-/* Return a slab with this header, or NULL if out of memory. */
+/* Allocate a slab and initialize it with this header. Return NULL if out of memory. */
 static Slab *
 slabs_create(Slab header)
 {
@@ -87,7 +91,8 @@ slabs_create(Slab header)
     return slab;
 }
 
-/* Give the first slab of a class a list of free blocks. Return 0 if out of memory. */
+/* Make sure that the first slab in a size class's ring has a free list that is not empty. Return 0
+   if out of memory. */
 static SLABS_UNCHECKED int
 slabs_refill(Slab *ring)
 {
@@ -100,7 +105,9 @@ slabs_refill(Slab *ring)
         slabs_link(slab, ring);
         slabs_unused_bytes += slab->capacity * slab->block_size;
     }
-    if (slab->free == NULL) { /* List about a page, so that the others stay untouched. */
+    /* Add only about one page of blocks to the free list, so that the other pages stay
+       untouched. */
+    if (slab->free == NULL) {
         size_t count =
             Py_MIN(PAGES_UNIT_BYTES / slab->block_size + 1, slab->capacity - slab->listed);
         char *block = slab->free = (char *)(slab + 1) + slab->listed * slab->block_size;
@@ -144,7 +151,8 @@ slabs_malloc(void *context, size_t size)
     return block;
 }
 
-/* Make a slab, or NULL, the spare of its class, and free the former one if it is still empty. */
+/* Make `slab`, which may be NULL, the spare slab of a size class. Free the former spare if it is
+   still empty. */
 static void
 slabs_replace_spare(SlabsClass *class, Slab *slab)
 {
@@ -168,7 +176,8 @@ slabs_update(Slab *slab)
     }
     SlabsClass *class = slabs_class_of(slab->block_size);
     if (slab->next == NULL)
-        slabs_link(slab, &class->ring); /* first, since the block is in the processor's cache */
+        /* Put the slab at the front of the ring, because the freed block is in the CPU cache. */
+        slabs_link(slab, &class->ring);
     if (!slab->used)
         slabs_replace_spare(class, slab);
 }
@@ -220,8 +229,9 @@ slabs_realloc(void *context, void *block, size_t size)
 }
 
 #ifdef WITH_ADDRESS_SANITIZER
-/* AddressSanitizer knows only the blocks of malloc(), so these functions tell it about ours. Every
-   byte of a slab is poisoned, except for the header and the bytes that callers have asked for. */
+/* AddressSanitizer knows only the blocks of malloc(), so these functions tell it about the blocks
+   in slabs. Every byte of a slab is poisoned, except for the header and the bytes that callers have
+   asked for. */
 
 static void *
 slabs_checked_malloc(void *context, size_t size)
@@ -232,7 +242,8 @@ slabs_checked_malloc(void *context, size_t size)
     return block;
 }
 
-/* A freed block waits in a queue. If it were reused at once, a stale pointer would seem valid. */
+/* Quarantine a freed block in a queue. If the block were reused immediately, a stale pointer to it
+   would seem valid. */
 static void
 slabs_checked_free(void *context, void *block)
 {
@@ -240,7 +251,7 @@ slabs_checked_free(void *context, void *block)
     static size_t last;
     const Slab *slab = slabs_find(block);
     if (slab != NULL) {
-        (void)*(volatile char *)block; /* This read reports a block that is freed twice. */
+        (void)*(volatile char *)block; /* This read makes the sanitizer report a double free. */
         ASAN_POISON_MEMORY_REGION(block, slab->block_size);
         void **place = &quarantine[++last % SLABS_QUARANTINE_BLOCKS], *oldest = *place;
         *place = block;
@@ -292,7 +303,8 @@ slabs_install(void)
         size_t step = (size_t)16 << (index < 32 ? 0 : index / 16 - 1), pages = SLABS_MIN_PAGES;
         memset(slabs_class_indexes + size / 16, index, step / 16);
         size += step;
-        /* Find a length of which less than 2% is too short for another block. */
+        /* Choose the number of pages so that at most 2% of the slab is wasted after its last
+           block. */
         while ((pages * PAGES_UNIT_BYTES - sizeof(Slab)) % size > pages * PAGES_UNIT_BYTES / 50)
             pages++;
         assert(pages <= UINT8_MAX);

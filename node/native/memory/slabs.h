@@ -1,12 +1,13 @@
-/* The allocator for Python's objects and our containers. Unlike Python's and the C library's, it
-   can tell which blocks keep pages from being returned to the system.
+/* The allocator for Python's objects and our containers. Unlike the allocators of Python and the C
+   library, it can tell which blocks keep pages from being returned to the system.
 
        slab:   | header | block | free block | block | never used ... |      a run of pages
    (pages.h)
 
    The blocks of a slab have one of 128 sizes: the multiples of 16 up to 512 bytes, and then 16
-   sizes for each doubling. A block of more than 32 kB is a slab of its own. Blocks of more than
-   4 MB, and those that existed before, belong to the previous allocator. Callers hold the GIL.
+   sizes for each doubling. A block of more than 32 kB is a slab of its own. Blocks of more than 4
+   MB, and blocks that were allocated before slabs_install(), belong to the previous allocator.
+   Callers hold the GIL.
 
    In a build with AddressSanitizer, free blocks and a margin after each block are poisoned. */
 
@@ -15,17 +16,18 @@
 
 #include "base/platform.h"
 
-extern size_t slabs_unused_bytes; /* of all free blocks */
+extern size_t slabs_unused_bytes; /* the total size of all free blocks */
 
 /* Serve PyMem_Malloc() and PyObject_Malloc() from now on. Return 0 if there is no address space. */
 int slabs_install(void);
 
-/* Return whether an address lies in a slab that has more than a sixteenth free, other than the one
-   that is being filled. If all such blocks are reallocated, the slabs end up full or empty.
-   Without slabs_install(), as with PYTHONMALLOC=malloc, this is true of every address. */
+/* Return whether an address lies in a sparse slab. A slab is sparse if more than a sixteenth of it
+   is free, unless new blocks are currently allocated from it. Reallocating all blocks in sparse
+   slabs leaves the slabs full or empty. Without slabs_install(), as with PYTHONMALLOC=malloc, every
+   address counts as sparse. */
 int slabs_is_sparse(const void *address);
 
-/* Free the empty slab that each size keeps for its next block. */
+/* Free the empty slab that each size class keeps in reserve. */
 void slabs_free_spares(void);
 
 #endif

@@ -5,7 +5,7 @@
 typedef struct {
     PyObject_HEAD
     PyObject *bytes;    /* NULL after take() */
-    Py_ssize_t missing; /* bytes, including the CRLF */
+    Py_ssize_t missing; /* the bytes still to be received, including the CRLF */
 } Argument;
 
 /* Return where the next bytes go. */
@@ -16,7 +16,7 @@ argument_write_position(Argument *self)
     return PyBytes_AS_STRING(self->bytes) + PyBytes_GET_SIZE(self->bytes) - self->missing;
 }
 
-/* Copy up to `size` bytes, and return how many belong to the argument. */
+/* Copy up to `size` bytes into the argument, and return how many were copied. */
 static Py_ssize_t
 argument_fill(Argument *self, const char *data, Py_ssize_t size)
 {
@@ -109,7 +109,8 @@ argument_take(Argument *self, PyObject *Py_UNUSED(ignored))
     return bytes;
 }
 
-/* The buffer is used only during a call, so `take` cannot come in between. */
+/* Export the missing part as a writable buffer. The buffer is only used for the duration of one
+   call, so take() cannot invalidate it. */
 static int
 argument_buffer(Argument *self, Py_buffer *view, int flags)
 {

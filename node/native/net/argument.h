@@ -1,6 +1,6 @@
 /* Argument: a large argument that arrives in chunks. scanner.pyi documents the methods.
 
-   The chunks are received directly into the bytes object that the argument will be:
+   The chunks are received directly into the bytes object that will become the argument:
 
        | received | missing ...          | \r\n |
                   ^ exported as a writable buffer, up to the end */

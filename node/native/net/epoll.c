@@ -6,12 +6,13 @@
 #ifdef __linux__
 
 #define EPOLL_MAX_EVENTS 1024
-/* After at most this many events, the next wait may spin however little the server has worked. */
+/* If a poll returns at most this many events, the next poll may spin even if the server has been
+   mostly idle. */
 #define EPOLL_FEW_EVENTS 3
 /* A server that works more than it waits may spin this many times longer than `busy_ns`: clients
    that have received many or large replies take longer to send their next requests. */
 #define EPOLL_MAX_SPIN_FACTOR 6
-#define EPOLL_MAX_SPIN_NS 1000000 /* the shortest timeout */
+#define EPOLL_MAX_SPIN_NS 1000000 /* 1 ms, the shortest timeout of epoll_wait() */
 /* The processor is contended if the thread is preempted more often than this in a period. */
 #define EPOLL_MAX_PREEMPTIONS 4
 #define EPOLL_CONTENTION_PERIOD_NS 10000000
@@ -21,14 +22,14 @@ typedef struct {
     PyObject_HEAD
     int fd; /* owned by the caller */
     int last_event_count;
-    int calls_to_skip;     /* before spinning is tried again */
-    int backoff;           /* what `calls_to_skip` was set to after the last failure */
+    int calls_to_skip;     /* how many polls go without spinning before it is tried again */
+    int backoff;           /* the value of `calls_to_skip` after the last unsuccessful spin */
     long long busy_ns;     /* how long to spin; 0 turns it off */
-    long long returned_ns; /* when the last call ended */
-    long long credit_ns;   /* by how much recent work between calls exceeds the time in them */
+    long long returned_ns; /* when the last poll returned */
+    long long credit_ns;   /* by how much recent work between polls exceeds the time in polls */
     long long period_end_ns;
-    long preemptions; /* of this thread, before the current period */
-    int is_contended; /* in the last period */
+    long preemptions; /* the thread's preemption count at the start of the current period */
+    int is_contended; /* whether the processor was contended in the last period */
 } Epoll;
 
 static PyObject *
@@ -44,9 +45,10 @@ epoll_new(PyTypeObject *type, PyObject *args, PyObject *kwargs)
     return (PyObject *)self;
 }
 
-/* Poll without sleeping until a deadline, and return what epoll_wait() returns. Each failure
-   doubles the number of calls that skip this. So it costs little while clients are slow, or cannot
-   run because the server occupies their processor. */
+/* Poll without sleeping until a deadline, and return what epoll_wait() returns. Each spin that
+   finds no event in time doubles the number of calls that skip spinning. With this backoff,
+   spinning costs little while clients are slow, or cannot run because the server occupies their
+   processor. */
 static int
 epoll_spin(Epoll *self, struct epoll_event *events, long long deadline_ns)
 {
@@ -92,7 +94,8 @@ epoll_wait_adaptively(Epoll *self, struct epoll_event *events, int timeout_ms)
     long long max_spin = epoll_is_contended(self, began)
                              ? 0
                              : Py_MIN(EPOLL_MAX_SPIN_FACTOR * self->busy_ns, EPOLL_MAX_SPIN_NS);
-    /* After a call without events, the caller may have slept elsewhere. */
+    /* After a poll without events, the caller may have slept elsewhere, so the time since that poll
+       does not count as work. */
     long long worked = self->last_event_count ? began - self->returned_ns : 0;
     long long credit = Py_MIN(self->credit_ns + worked, max_spin);
     int found = 0;

@@ -2,8 +2,8 @@
    fallback.
 
    Spinning for a few microseconds is cheaper than sleeping and waking if the next request comes
-   that soon. This is the only call of the hub that releases the GIL. It happens between any two
-   batches, so other threads get their turn. */
+   that soon. Polling is the hub's only call that releases the GIL. The hub polls between any two
+   batches, so other threads get to run. */
 
 #ifndef SENTRIO_NET_EPOLL_H
 #define SENTRIO_NET_EPOLL_H

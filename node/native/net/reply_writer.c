@@ -7,7 +7,8 @@
 #define REPLY_MAX_DEPTH 8
 
 /* Write a double as format_double() in number.py does, if it is whole or has at most six decimals.
-   Return the size of the output, or 0 for any other. Uses up to NUMBER_MAX_DOUBLE_BYTES. */
+   Return the size of the output, or 0 for any other double. `to` must have space for
+   NUMBER_MAX_DOUBLE_BYTES. */
 static size_t
 reply_format_double(unsigned char *to, double value)
 {
@@ -19,13 +20,13 @@ reply_format_double(unsigned char *to, double value)
     *to = '-';
     unsigned char *point = number_write_int(to + (value < 0), number / 1000000);
     unsigned char *end = number_write_int(point, 1000000 + number % 1000000);
-    *point = '.'; /* in place of the 1 that has kept the leading zeros */
+    *point = '.'; /* Overwrite the 1 that was added to keep the fraction's leading zeros. */
     while (end[-1] == '0')
         end--;
     return end - to;
 }
 
-/* Return the size of a list's encoding, or -1 if it has an item of another kind. */
+/* Return the size of a list in RESP, or -1 if it has an item that the fast path cannot encode. */
 static Py_ssize_t
 reply_measure(PyObject *items, int is_resp3, int depth)
 {

@@ -1,4 +1,4 @@
-/* Encodes the arrays that most replies consist of: of strings, integers, nulls and such arrays. */
+/* The fast path for encoding replies: arrays of strings, numbers, nulls and nested arrays. */
 
 #ifndef SENTRIO_NET_REPLY_WRITER_H
 #define SENTRIO_NET_REPLY_WRITER_H

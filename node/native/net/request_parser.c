@@ -9,7 +9,7 @@
 /* A direct-mapped cache of command names. Reusing the objects saves allocating and hashing them. */
 static PyObject *request_names[REQUEST_CACHED_NAMES];
 
-/* Parse the digits before a CRLF, and return the offset after that. Return -1 if the number is
+/* Parse the digits before a CRLF, and return the offset after the CRLF. Return -1 if the number is
    incomplete, not canonical, or longer than `max_digits`. Inlining halves the time. */
 static FORCE_INLINE Py_ssize_t
 request_parse_number(const unsigned char *data, Py_ssize_t at, Py_ssize_t end, int max_digits,
@@ -84,7 +84,9 @@ request_parse(const unsigned char *data, Py_ssize_t *at, Py_ssize_t end, Py_ssiz
         PyList_SET_ITEM(argv, i, argument);
         next = start + size + 2;
     }
-    PyObject_GC_UnTrack(argv); /* Bytes form no cycles, and a router holds many requests. */
+    /* A list of bytes cannot form a cycle. Hide it from the garbage collector, because a router
+       holds many requests. */
+    PyObject_GC_UnTrack(argv);
     *at = next;
     return argv;
 }

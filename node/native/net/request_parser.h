@@ -9,9 +9,9 @@
 
 #include "base/platform.h"
 
-/* Parse the request at the offset `*at`, and advance that past it. Return its arguments as a new
-   list. Return NULL without an exception if it is incomplete or unusual, or has an argument of more
-   than `max_size` bytes, and with one if out of memory. */
+/* Parse the request at the offset `*at`, and advance `*at` past it. Return its arguments as a new
+   list. Return NULL without an exception if the request is incomplete or unusual, or has an
+   argument of more than `max_size` bytes. Return NULL with an exception set if out of memory. */
 PyObject *request_parse(const unsigned char *data, Py_ssize_t *at, Py_ssize_t end,
                         Py_ssize_t max_size);
 

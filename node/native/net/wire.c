@@ -11,7 +11,7 @@
 #endif
 
 #define WIRE_BUFFER_BYTES (16 * 1024)
-#define WIRE_MAX_IOVECS 64 /* per sendmsg() */
+#define WIRE_MAX_IOVECS 64 /* the limit for one call of sendmsg() */
 
 static char wire_buffer[WIRE_BUFFER_BYTES]; /* protected by the GIL */
 
@@ -141,7 +141,7 @@ wire_gather(Wire *wire, PyObject *chunks)
             return PyErr_SetFromErrno(PyExc_OSError);
         sent += Py_MAX(count, 0);
         if (count < size)
-            break; /* The next call reports an error. */
+            break; /* If sending failed, the next call reports the error. */
     }
     return PyLong_FromSsize_t(sent);
 }

@@ -82,8 +82,8 @@ bitmap_apply(int operation, unsigned char *restrict result, unsigned char *restr
     }
 }
 
-/* Turn the union of all sources but the first into the result of BITMAP_DIFF, DIFF1 or
-   BITMAP_ANDOR. */
+/* Combine the first source with `result`, which holds the union of all other sources, to finish
+   BITOP DIFF, DIFF1 or ANDOR. */
 static void
 bitmap_apply_first(int operation, unsigned char *restrict result,
                    const unsigned char *restrict first, Py_ssize_t size, Py_ssize_t length)
@@ -121,7 +121,7 @@ bitmap_combine(PyObject *Py_UNUSED(module), PyObject *args)
     int first_is_special =
         operation == BITMAP_DIFF || operation == BITMAP_DIFF1 || operation == BITMAP_ANDOR;
     Py_ssize_t count = PyList_GET_SIZE(sources);
-    /* If the first source has a role of its own, it is applied last. */
+    /* DIFF, DIFF1 and ANDOR treat the first source specially, so they apply it last. */
     for (Py_ssize_t step = first_is_special; step < count + first_is_special; step++) {
         Py_buffer source;
         if (PyObject_GetBuffer(PyList_GET_ITEM(sources, step % count), &source, PyBUF_SIMPLE) < 0)

@@ -3,9 +3,9 @@
 #include "base/alloc.h"
 #include "base/heap_api.h"
 
-#define BUCKETS_MAX_LOAD 8     /* entries per bucket, above which one is split */
-#define BUCKETS_MIN_LOAD 2     /* entries per bucket, below which two are merged */
-#define BUCKETS_MIN_CAPACITY 8 /* of the array of buckets */
+#define BUCKETS_MAX_LOAD 8     /* Above this many entries per bucket, a bucket is split. */
+#define BUCKETS_MIN_LOAD 2     /* Below this many entries per bucket, two buckets are merged. */
+#define BUCKETS_MIN_CAPACITY 8 /* the initial capacity of the array of buckets */
 
 /* Buckets are reallocated as they grow and split, which fragments the heap: with 0.5 to 3 million
    entries, the process grows by 6 to 20% more than the blocks take. The accounting adds 10%. */
@@ -157,7 +157,7 @@ buckets_release_all(Buckets *self, const BucketLayout *layout, Bucket *bucket)
 
 /* Growing and shrinking. */
 
-/* Set the array's capacity to an eighth more than its size. Return 0 if out of memory. */
+/* Resize the array of buckets to an eighth more than it holds. Return 0 if out of memory. */
 static int
 buckets_resize_array(Buckets *self)
 {
@@ -226,7 +226,7 @@ buckets_drop_last(Buckets *self)
     }
 }
 
-/* Shrink a bucket to `size` bytes, or free it if that is 0. */
+/* Shrink a bucket to `size` bytes, or free it if `size` is 0. */
 static void
 buckets_truncate(Buckets *self, Py_ssize_t index, size_t size)
 {
@@ -276,7 +276,7 @@ buckets_split(Buckets *self, const BucketLayout *layout)
     return ok;
 }
 
-/* Merge the last bucket into the one that it was split from, if memory allows. */
+/* Merge the last bucket back into the bucket that it was split from, if memory allows. */
 static void
 buckets_merge(Buckets *self)
 {

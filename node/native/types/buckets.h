@@ -9,9 +9,9 @@
                                                           [1] NULL
                                                           [2] --> | count | size | entry | ... |
 
-   Up to BUCKETS_MAX_SINGLE_ENTRIES stay in a single bucket, in insertion order. Beyond that, the
-   table grows and shrinks by linear hashing (structures/table.py explains it), one bucket at a
-   time, so no operation moves more than a few dozen entries.
+   Up to BUCKETS_MAX_SINGLE_ENTRIES entries stay in a single bucket, in insertion order. Beyond
+   that, the table grows and shrinks by linear hashing (structures/table.py explains it), one bucket
+   at a time, so no operation moves more than a few dozen entries.
 
    Invariants: `single` and `table` are never both set, and an empty bucket is NULL. Any change
    invalidates all pointers to entries. */
@@ -26,22 +26,23 @@
 #define BUCKETS_MAX_SINGLE_ENTRIES PACKED_MAX_ELEMENTS
 
 typedef struct {
-    uint32_t count; /* entries */
-    uint32_t size;  /* bytes of `data` */
+    uint32_t count; /* the number of entries */
+    uint32_t size;  /* the size of `data` in bytes */
     unsigned char data[];
 } Bucket;
 
 typedef struct {
     Bucket **buckets;
-    Py_ssize_t size;     /* buckets */
+    Py_ssize_t size;     /* the number of buckets */
     Py_ssize_t mask;     /* the smallest 2**k - 1 that is not below `size` */
-    Py_ssize_t capacity; /* of the array `buckets` */
-    Py_ssize_t count;    /* entries */
+    Py_ssize_t capacity; /* the allocated length of `buckets` */
+    Py_ssize_t count;    /* the number of entries */
     uint32_t peak;       /* an upper bound on the entries in any one bucket */
-    Py_ssize_t bytes;    /* allocated for all buckets */
+    Py_ssize_t bytes;    /* the bytes allocated for all buckets */
 } BucketTable;
 
-/* The Python object. Most collections are small, so what only large ones need is in the table. */
+/* The Python object. Most collections are small, so the fields that only large collections need are
+   in BucketTable. */
 typedef struct {
     PyObject_HEAD
     Bucket *single;
@@ -50,20 +51,22 @@ typedef struct {
     int encoding;         /* used only by sets (set.h) */
 } Buckets;
 
-/* The format of the entries. Functions that take one are inlined, so its calls are direct. */
+/* The format of a container's entries. Functions that take a layout are inlined, so that the calls
+   through these pointers become direct calls. */
 typedef struct {
     size_t (*size)(const unsigned char *entry);
     Py_hash_t (*hash)(const unsigned char *entry);
     /* Return a new reference to the entry's key, or NULL with an exception set. */
     PyObject *(*key)(const unsigned char *entry);
-    /* Store where the entry has pointers to objects, at most two, and return their number. */
+    /* Store the addresses of the entry's pointers to objects, at most two, and return how many
+       there are. */
     int (*objects)(const unsigned char *entry, const unsigned char **pointers);
 } BucketLayout;
 
 /* Visits the entries in order. Set `buckets`, and optionally `index`, and zero the rest. */
 typedef struct {
     Buckets *buckets;
-    Py_ssize_t index; /* of the next bucket */
+    Py_ssize_t index; /* the index of the next bucket */
     const unsigned char *entry, *end;
 } BucketIterator;
 
@@ -106,13 +109,14 @@ buckets_index(const Buckets *self, Py_hash_t hash)
 /* Return the next entry, or NULL at the end. */
 const unsigned char *buckets_next(BucketIterator *iterator, const BucketLayout *layout);
 
-/* Changes. */
+/* Adding and removing entries. */
 
-/* Set the size of a bucket in bytes, creating it if necessary. Its count is up to the caller. If
-   out of memory, return 0, without an exception, and change nothing. Shrinking never fails. */
+/* Set the size of a bucket in bytes, creating it if necessary. The caller must update the bucket's
+   count. If out of memory, return 0, without an exception, and change nothing. Shrinking never
+   fails. */
 int buckets_resize(Buckets *self, Py_ssize_t index, size_t size);
 
-/* Replace `old_size` bytes at an offset in a bucket with `new_size` uninitialized ones, and return
+/* Replace `old_size` bytes at an offset in a bucket with `new_size` uninitialized bytes, and return
    their address. On failure, return NULL with an exception set. */
 unsigned char *buckets_splice(Buckets *self, Py_ssize_t index, size_t offset, size_t old_size,
                               size_t new_size);
@@ -141,29 +145,30 @@ void buckets_reserve(Buckets *self, Py_ssize_t count);
 /* Merge buckets until the load is no longer too low. */
 void buckets_shrink(Buckets *self);
 
-/* Replace the contents of a single bucket with `count` entries. Neither the old nor the new entries
-   may refer to objects. On failure, return 0 with an exception set. */
+/* Replace the contents of a single-bucket container with `count` entries. Neither the old nor the
+   new entries may refer to objects. On failure, return 0 with an exception set. */
 int buckets_load(Buckets *self, const unsigned char *from, size_t size, size_t count);
 
 /* The methods that the Python types share. Unless noted, they follow CPython's conventions. */
 
-/* tp_dealloc. */
+/* Implement tp_dealloc. */
 void buckets_dealloc(Buckets *self, const BucketLayout *layout);
 
-/* __len__(). */
+/* Implement __len__(). */
 Py_ssize_t buckets_length(Buckets *self);
 
-/* __sizeof__(). */
+/* Implement __sizeof__(). */
 PyObject *buckets_sizeof(Buckets *self, PyObject *ignored);
 
-/* copy(). */
+/* Implement copy(). */
 PyObject *buckets_copy(Buckets *self, const BucketLayout *layout);
 
-/* drain(budget): free whole buckets, about `budget` entries, and return how many there were.
-   Lookups are unreliable until all entries are freed. */
+/* drain(budget): free whole buckets until about `budget` entries are gone, and return how many
+   entries were freed. Lookups are unreliable until all entries are freed. */
 PyObject *buckets_drain(Buckets *self, const BucketLayout *layout, PyObject *number);
 
-/* defragment(cursor), see containers.pyi. */
+/* defragment(cursor): move a few buckets out of sparse slabs, and return the next cursor, or 0 at
+   the end. See containers.pyi. */
 PyObject *buckets_defragment(Buckets *self, const BucketLayout *layout, PyObject *cursor);
 
 /* names(bucket): return a list of the keys in one bucket, or in all of them for -1. */
@@ -180,13 +185,13 @@ PyObject *buckets_unpack(Buckets *self, PyObject *packed,
    entries in that bucket or in all of them, or -1 with an exception set. */
 Py_ssize_t buckets_select(Buckets *self, PyObject *number, BucketIterator *iterator);
 
-/* Map a float in [0, 1) to an entry and the index of its bucket. All entries are equally likely.
-   `*entry` may be NULL, and then the caller tries another number. On failure, return 0 with an
-   exception set. */
+/* Map a float in [0, 1) to an entry and the index of its bucket. All entries are equally likely. If
+   `*entry` is set to NULL, the caller must retry with another random number. On failure, return 0
+   with an exception set. */
 int buckets_sample(Buckets *self, const BucketLayout *layout, PyObject *number, Py_ssize_t *index,
                    unsigned char **entry);
 
-extern PyGetSetDef buckets_getters[]; /* size, mask */
-extern PyMemberDef buckets_members[]; /* room */
+extern PyGetSetDef buckets_getters[]; /* the attributes `size` and `mask` */
+extern PyMemberDef buckets_members[]; /* the attribute `allocated` */
 
 #endif

@@ -8,7 +8,7 @@ buffer_allocated_size(const Buffer *buffer)
     return buffer == NULL ? 0 : alloc_size(sizeof(Buffer) + buffer->capacity);
 }
 
-/* Allocate an empty buffer for `size` bytes and some more. Return NULL if out of memory. */
+/* Allocate an empty buffer for `size` bytes plus spare capacity. Return NULL if out of memory. */
 static Buffer *
 buffer_new(size_t size)
 {
@@ -30,8 +30,8 @@ buffer_free(Buffer **slot, Py_ssize_t *allocated)
     *slot = NULL;
 }
 
-/* Move the contents to the offset `begin` in `target`. If that is another buffer, it replaces the
-   old one. */
+/* Move the contents to the offset `begin` in `target`. If `target` is a different buffer, it
+   replaces the old buffer, which is freed. */
 static void
 buffer_move(Buffer **slot, Buffer *target, size_t begin, Py_ssize_t *allocated)
 {
@@ -58,7 +58,7 @@ buffer_insert(Buffer **slot, size_t offset, size_t size, Py_ssize_t *allocated)
     int is_left = offset < rest;
     if (buffer == NULL || (is_left ? buffer->begin : buffer->capacity - buffer->end) < size) {
         if (buffer != NULL && buffer->capacity >= needed + needed / 16) {
-            /* There is enough space at the other end. Share it between both. */
+            /* There is enough space at the other end. Divide the free space between both ends. */
             size_t spare = (buffer->capacity - needed) / 2 & ~(size_t)15;
             buffer_move(slot, buffer, is_left ? size + spare : spare, allocated);
         } else {

@@ -12,7 +12,8 @@
 
 #include "base/platform.h"
 
-#define BUFFER_TARGET_BYTES 4096 /* Spare capacity never makes a smaller buffer exceed this. */
+/* A buffer whose contents fit into this size never gets a larger capacity. */
+#define BUFFER_TARGET_BYTES 4096
 
 typedef struct {
     uint32_t capacity;

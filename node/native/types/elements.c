@@ -4,10 +4,10 @@
 #include "formats/resp.h"
 #include "types/quicklist.h"
 
-/* The encoding that OBJECT ENCODING reports. It changes when Redis would convert the list. `fill`
-   is list-max-listpack-size: a number of elements, or -1 to -5 for 4 to 64 kB. */
+/* Tracking the encoding that OBJECT ENCODING reports, which changes when Redis would convert the
+   list. `fill` is list-max-listpack-size: a number of elements, or -1 to -5 for 4 to 64 kB. */
 
-#define ELEMENTS_MAX_LISTPACK_BYTES 8192 /* if `fill` is a number of elements */
+#define ELEMENTS_MAX_LISTPACK_BYTES 8192 /* the size limit if `fill` is a number of elements */
 
 /* Return the maximum size of a listpack in bytes. */
 static int64_t
@@ -34,7 +34,7 @@ elements_convert_if_small(Quicklist *self, int64_t fill)
                                  : self->count <= (fill ? fill : 1) / 2;
 }
 
-/* Arguments. */
+/* Reading arguments. */
 
 /* Read `fill`. On failure, return 0 with an exception set. */
 static int
@@ -58,10 +58,11 @@ elements_read_range(const Quicklist *self, PyObject *const *args, Py_ssize_t *st
     return 0;
 }
 
-/* The ends. */
+/* Pushing and popping. */
 
-/* Return the allocated size if it has changed since the owner last saw it, or else None. This
-   cannot fail, because the list has already changed: if out of memory, a later call reports it. */
+/* Return the allocated size if it has changed since it was last reported, or else None. This must
+   not fail, because the list has already been modified. If out of memory, return None and let a
+   later call report the size. */
 static PyObject *
 elements_report_allocated(Quicklist *self)
 {
@@ -243,7 +244,7 @@ elements_splice(Quicklist *self, PyObject *const *args, Py_ssize_t nargs)
             QuicklistPosition position = quicklist_find(self, start);
             quicklist_delete(self, position.node, position.offset);
         }
-    /* At the head, the last value goes first, so that each one is pushed. */
+    /* At the head, insert the values in reverse order, so that each insertion is a push. */
     for (Py_ssize_t at = 0; at < total; at++) {
         PyObject *element = PyList_GET_ITEM(values, start ? at : total - 1 - at);
         if (!elements_insert_at(self, start ? start + at : 0, element))
@@ -433,7 +434,7 @@ elements_find(Quicklist *self, PyObject *args)
     return found;
 }
 
-/* The whole list. */
+/* Operations on the whole list. */
 
 static Py_ssize_t
 elements_length(Quicklist *self)

@@ -5,7 +5,7 @@
 #include "types/buckets.h"
 
 #define FIELDS_MAX_INLINE_BYTES 255
-#define FIELDS_MAX_FRAME_BYTES 25 /* of an element in RESP: its header and its last CRLF */
+#define FIELDS_MAX_FRAME_BYTES 25 /* the limit for the header and final CRLF of a bulk string */
 
 /* The flags of an entry. */
 enum { FIELDS_NAME_EXTERNAL = 1, FIELDS_VALUE_EXTERNAL = 2, FIELDS_HAS_DEADLINE = 4 };
@@ -139,8 +139,8 @@ fields_find(Buckets *self, PyObject *name, FieldsPosition *position)
     return 1;
 }
 
-/* Set a field. `*deadline` becomes -1 if the field is new, or else the deadline that was removed
-   from it, or 0. On failure, return 0 with an exception set. */
+/* Set a field. Store in `*deadline` the deadline that this removed from the field, 0 if it removed
+   none, or -1 if the field is new. On failure, return 0 with an exception set. */
 static int
 fields_set(Buckets *self, PyObject *name, PyObject *value, int keep_deadline, int64_t *deadline)
 {
@@ -194,7 +194,8 @@ fields_set(Buckets *self, PyObject *name, PyObject *value, int keep_deadline, in
     return 1;
 }
 
-/* Packing: a small hash is its single bucket, provided that no entry has flags. */
+/* Packing. The packed form of a hash is a copy of its single bucket, provided that no entry has
+   flags. */
 
 static size_t
 fields_save(PyObject *fields, unsigned char *to, size_t capacity)
@@ -342,8 +343,8 @@ fields_names(Buckets *self, PyObject *number)
     return buckets_keys(self, &fields_layout, number);
 }
 
-/* Return a list of the values in a bucket, or in all for -1, each after its name if
-   `with_names`. */
+/* Return a list of the values in the bucket `number`, or in all buckets for -1. If `with_names`,
+   each value is preceded by its field's name. */
 static FORCE_INLINE PyObject *
 fields_list_values(Buckets *self, PyObject *number, int with_names)
 {
@@ -370,8 +371,9 @@ fields_entries(Buckets *self, PyObject *number)
     return fields_list_values(self, number, 1);
 }
 
-/* Write the name or the value of an entry as a bulk string at an offset of `out`, unless that is
-   NULL. Return an upper bound on its size, or the exact one if it was written. */
+/* Write the name or the value of an entry as a bulk string at the offset `at` of `out`, and return
+   the size of the output. If `out` is NULL, write nothing and return an upper bound on that
+   size. */
 static size_t
 fields_write_bulk(unsigned char *out, size_t at, const unsigned char *text, size_t size,
                   int is_external)
@@ -385,7 +387,9 @@ fields_write_bulk(unsigned char *out, size_t at, const unsigned char *text, size
                        : (size_t)(resp_write_bulk(out + at, text, size) - (out + at));
 }
 
-/* Do the same for all entries of a range of buckets, and count them. Return the offset's end. */
+/* Write the names and values in a range of buckets as bulk strings at the offset `at` of `out`, and
+   add the number of fields to `*count`. Return the offset after the output. If `out` is NULL, write
+   nothing and return an upper bound on that offset. */
 static FORCE_INLINE size_t
 fields_write_buckets(Buckets *self, size_t start, size_t stop, unsigned char *out, size_t at,
                      size_t *count)

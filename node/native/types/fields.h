@@ -5,10 +5,10 @@
 
        | tag | flags | name size | value size | name | value | deadline: 8 bytes, optional |
 
-   The first four are one byte each. The tag is part of the name's hash, so a lookup rarely compares
-   any name but the right one. A name or a value of more than 255 bytes stays a bytes object, and
-   the entry holds a pointer to it instead. Without flags, an entry is that of a packed hash
-   (packed.h). */
+   The first four parts are one byte each. The tag is part of the name's hash, so a lookup rarely
+   compares a name that does not match. A name or a value of more than 255 bytes stays a bytes
+   object, and the entry holds a pointer to it instead. An entry without flags has the same format
+   as in a packed hash (packed.h). */
 
 #ifndef SENTRIO_TYPES_FIELDS_H
 #define SENTRIO_TYPES_FIELDS_H

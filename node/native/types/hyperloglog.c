@@ -24,7 +24,8 @@ hll_hash(const unsigned char *data, Py_ssize_t left)
     return hash ^ hash >> 47;
 }
 
-/* Return the index of an element's register, and store its rank: the register's minimum value. */
+/* Return the index of an element's register, and store the element's rank, which is the value that
+   the register must at least have. */
 static int
 hll_register_of(const char *data, Py_ssize_t size, int *rank)
 {
@@ -62,7 +63,7 @@ hll_add_dense(PyObject *Py_UNUSED(module), PyObject *const *args, Py_ssize_t nar
     int bit = hll_register_of(data, size, &rank) * 6;
     unsigned char *at =
         (unsigned char *)PyByteArray_AS_STRING(args[0]) + HLL_HEADER_BYTES + bit / 8;
-    /* Only registers that begin at the last bits of a byte reach into the next one. */
+    /* A register spans two bytes only if it begins in the last five bits of a byte. */
     int shift = bit & 7, wide = shift > 2;
     unsigned int word = at[0] | (wide ? at[1] << 8 : 0);
     if ((int)(word >> shift & 63) >= rank)
@@ -88,7 +89,8 @@ hll_read_string(PyObject *value, const unsigned char **data, Py_ssize_t *size)
     return 1;
 }
 
-/* Record a run of equal registers: raise them in `registers`, or else count them in `counts`. */
+/* Process `span` registers that have the same value: merge them into `registers` by taking the
+   maximum, or add them to the histogram `counts` if `registers` is NULL. */
 static inline void
 hll_record_run(unsigned char *registers, int *counts, int first, int span, int value)
 {
@@ -99,7 +101,8 @@ hll_record_run(unsigned char *registers, int *counts, int first, int span, int v
             registers[at] = registers[at] < value ? value : registers[at];
 }
 
-/* Record all registers of a HyperLogLog. Return 0 if it is corrupt. */
+/* Pass all registers of a HyperLogLog to hll_record_run(). Return 0 if the HyperLogLog is
+   corrupt. */
 static inline int
 hll_record(const unsigned char *data, Py_ssize_t size, unsigned char *registers, int *counts)
 {

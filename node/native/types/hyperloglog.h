@@ -20,11 +20,12 @@ PyObject *hll_locate(PyObject *module, PyObject *element);
 /* add_dense(value, element): add an element, and return whether a register has changed. */
 PyObject *hll_add_dense(PyObject *module, PyObject *const *args, Py_ssize_t nargs);
 
-/* merge_registers(registers, value): raise registers to those of a HyperLogLog. Return False if
-   that is corrupt. */
+/* merge_registers(registers, value): set each register to the maximum of itself and the same
+   register of the HyperLogLog `value`. Return False if `value` is corrupt. */
 PyObject *hll_merge_registers(PyObject *module, PyObject *const *args, Py_ssize_t nargs);
 
-/* count_registers(value, is_raw): return how many registers have each value, or None. */
+/* count_registers(value, is_raw): return a histogram of the registers' values, or None if the
+   HyperLogLog is corrupt. */
 PyObject *hll_count_registers(PyObject *module, PyObject *const *args, Py_ssize_t nargs);
 
 /* read_estimate(value): return the cached estimate, -1 if it is stale, or -2 if the value is not a

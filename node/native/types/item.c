@@ -13,7 +13,8 @@ item_entry_to_bytes(const unsigned char *entry)
 FORCE_INLINE Py_hash_t
 item_hash(Item *item)
 {
-    if (item->hash == -1) /* A bytes object caches its hash, so a long item is read once. */
+    /* A bytes object caches its hash, so a long item is hashed only once. */
+    if (item->hash == -1)
         item->hash = item->size < ITEM_EXTERNAL ? py_hash_buffer(item->data, item->size)
                                                 : PyObject_Hash(item->object);
     return item->hash;

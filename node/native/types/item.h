@@ -13,13 +13,15 @@
 #include "base/cow.h"
 #include "base/slice.h"
 
-#define ITEM_EXTERNAL 255 /* Also the smallest size that is stored externally. */
+/* The size byte that marks an external item, and also the smallest size that is stored
+   externally. */
+#define ITEM_EXTERNAL 255
 
 /* A string that is being looked up or added. It owns nothing. */
 typedef struct {
     const unsigned char *data;
     size_t size;
-    PyObject *object; /* that holds the data; may be NULL unless the item is external */
+    PyObject *object; /* the owner of `data`; may be NULL unless the item is external */
     Py_hash_t hash;   /* -1 until item_hash() has computed it */
 } Item;
 
@@ -57,7 +59,7 @@ item_from_entry(const unsigned char *entry)
    set. */
 PyObject *item_entry_to_bytes(const unsigned char *entry);
 
-/* Return the hash of an item, and cache it there. */
+/* Return the hash of an item, and cache it in the item. */
 Py_hash_t item_hash(Item *item);
 
 /* Return whether an entry holds this item. */

@@ -4,7 +4,7 @@
 #include "types/set.h"
 #include "types/set_ops.h"
 
-/* Single members. */
+/* Operations on one member. */
 
 static int
 members_contains(Buckets *self, PyObject *member)
@@ -62,7 +62,7 @@ members_pop(Buckets *self, PyObject *number)
     return name;
 }
 
-/* All members. */
+/* Operations on the whole set. */
 
 static PyObject *
 members_add_all(Buckets *self, PyObject *members)
@@ -158,8 +158,8 @@ members_dealloc(Buckets *self)
 
 /* Operations on several sets. */
 
-/* Compute the result for the arguments (operation, others). On failure, return 0 with an exception
-   set. */
+/* Compute a union, intersection or difference, given the Python arguments (operation, others). On
+   failure, return 0 with an exception set. */
 static int
 members_compute(Buckets *self, PyObject *const *args, Py_ssize_t nargs, SetOpsResult *result)
 {

@@ -82,7 +82,7 @@ quicklist_entry_matches(const unsigned char *entry, const Item *item)
     size_t size = item->size;
     if (size >= ITEM_EXTERNAL || !size)
         return item_matches(entry, item);
-    /* The last character tells most elements apart. */
+    /* Compare the last byte first, because it rules out most mismatches. */
     return *entry == size && entry[size] == item->data[size - 1]
            && !memcmp(entry + 1, item->data, size - 1);
 }
@@ -239,7 +239,8 @@ quicklist_release(Quicklist *self, const unsigned char *entry)
     }
 }
 
-/* Remove `count` released entries, which take `size` bytes at an offset in a node. */
+/* Remove `count` entries, which take `size` bytes at an offset in a node. Their external objects
+   must already have been released. */
 static void
 quicklist_cut(Quicklist *self, size_t at, size_t offset, size_t size, Py_ssize_t count)
 {
@@ -287,7 +288,8 @@ void
 quicklist_trim(Quicklist *self, Py_ssize_t start, Py_ssize_t stop)
 {
     assert(start >= 0 && start <= stop && stop <= self->count);
-    /* Measure either the elements that go or those that stay, whichever are fewer. */
+    /* To update `listpack_size`, measure either the removed or the remaining elements, whichever
+       are fewer. */
     int update_size = self->count < 2 * (stop - start);
     quicklist_drop(self, self->count - stop, 0, update_size);
     quicklist_drop(self, start, 1, update_size);
@@ -304,7 +306,8 @@ quicklist_trim(Quicklist *self, Py_ssize_t start, Py_ssize_t stop)
     }
 }
 
-/* Do the work of quicklist_remove() for one node, which may disappear. */
+/* Remove up to `max_count` elements that equal an item from one node, and return how many were
+   removed. The node itself is removed if it becomes empty. */
 static Py_ssize_t
 quicklist_remove_in_node(Quicklist *self, size_t at, const Item *item, Py_ssize_t max_count,
                          int reverse)
@@ -359,7 +362,7 @@ quicklist_remove(Quicklist *self, const Item *item, size_t max_count, int revers
     return removed;
 }
 
-/* The object. */
+/* The Python object. */
 
 PyObject *
 quicklist_new(PyTypeObject *type, PyObject *Py_UNUSED(args), PyObject *Py_UNUSED(kwargs))
@@ -443,7 +446,8 @@ quicklist_copy(Quicklist *self, PyObject *Py_UNUSED(ignored))
     return (PyObject *)other;
 }
 
-/* Packing: a small list is the entries of its single node, without their trailing sizes. */
+/* Packing. The packed form of a list is the entries of its single node, without their trailing
+   sizes. */
 
 static size_t
 quicklist_save(PyObject *elements, unsigned char *to, size_t capacity)

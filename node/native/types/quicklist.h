@@ -9,8 +9,9 @@
    from either end. Pushing and popping move almost nothing, and finding an element by index skips
    whole nodes by their counts.
 
-   Invariants: no node is empty, `nodes` has at least two, and their counts add up to `count`. Any
-   change invalidates all positions and iterators. elements.h is the Python type. */
+   Invariants: no node is empty, `nodes` is NULL or has at least two nodes, and the nodes' counts
+   add up to `count`. Any change invalidates all positions and iterators. elements.h is the Python
+   type. */
 
 #ifndef SENTRIO_TYPES_QUICKLIST_H
 #define SENTRIO_TYPES_QUICKLIST_H
@@ -30,23 +31,23 @@ typedef struct {
     PyObject_HEAD
     QuicklistNode single;    /* used while `nodes` is NULL */
     Buffer *nodes;           /* an array of QuicklistNode, or NULL */
-    Py_ssize_t count;        /* elements */
+    Py_ssize_t count;        /* the number of elements */
     int64_t listpack_size;   /* bytes that the elements would take as one listpack */
     Py_ssize_t allocated;    /* bytes beyond this struct, including external objects */
-    Py_ssize_t reported;     /* the value of `allocated` that the owner last saw */
+    Py_ssize_t reported;     /* the value of `allocated` that was last reported to Python */
     uint32_t external_count; /* elements that are stored as objects */
     char compact;            /* whether OBJECT ENCODING reports "listpack" */
 } Quicklist;
 
 typedef struct {
     size_t node;          /* the index of the node */
-    size_t offset;        /* of the entry in its node */
-    Py_ssize_t remaining; /* elements in the node, from this one on */
+    size_t offset;        /* the offset of the entry in its node */
+    Py_ssize_t remaining; /* the elements from this position to the end of the node */
 } QuicklistPosition;
 
 typedef struct {
     const QuicklistNode *node;
-    const unsigned char *at, *end; /* in this node; `end` is its start when going backwards */
+    const unsigned char *at, *end; /* within the current node; in reverse, `end` is its start */
 } QuicklistIterator;
 
 extern const PackedCodec quicklist_codec;
@@ -105,13 +106,13 @@ QuicklistPosition quicklist_find(const Quicklist *self, Py_ssize_t index);
 /* Return whether an entry holds this item. */
 int quicklist_entry_matches(const unsigned char *entry, const Item *item);
 
-/* Changing. */
+/* Adding and removing elements. */
 
 /* Add an element at the head or the tail. On failure, return 0 with an exception set. */
 int quicklist_push(Quicklist *self, const Item *item, int is_left);
 
-/* Add an element at an offset in a node, splitting that if it is full. On failure, return 0 with an
-   exception set. */
+/* Add an element at an offset in a node, splitting the node if it is full. On failure, return 0
+   with an exception set. */
 int quicklist_insert(Quicklist *self, size_t at, size_t offset, const Item *item);
 
 /* Remove the entry at an offset in a node. */
@@ -120,26 +121,27 @@ void quicklist_delete(Quicklist *self, size_t at, size_t offset);
 /* Keep only the elements from `start` to before `stop`. */
 void quicklist_trim(Quicklist *self, Py_ssize_t start, Py_ssize_t stop);
 
-/* Remove `count` elements from the head or the tail. Unless `update_size`, this leaves
-   `listpack_size` wrong, which is faster. */
+/* Remove `count` elements from the head or the tail. If `update_size` is false, this is faster, but
+   leaves `listpack_size` incorrect. */
 void quicklist_drop(Quicklist *self, Py_ssize_t count, int is_left, int update_size);
 
-/* Remove up to `max_count` elements that equal an item: the first ones, or the last ones if
+/* Remove up to `max_count` elements that equal an item: the first matches, or the last matches if
    `reverse`. Return how many were removed. */
 size_t quicklist_remove(Quicklist *self, const Item *item, size_t max_count, int reverse);
 
-/* The object. */
+/* The Python object. */
 
 /* tp_new: return an empty list. */
 PyObject *quicklist_new(PyTypeObject *type, PyObject *args, PyObject *kwargs);
 
-/* tp_dealloc. */
+/* Implement tp_dealloc. */
 void quicklist_dealloc(Quicklist *self);
 
-/* defragment(cursor), see containers.pyi. */
+/* defragment(cursor): move one node out of a sparse slab, and return the next cursor, or 0 at the
+   end. See containers.pyi. */
 PyObject *quicklist_defragment(Quicklist *self, PyObject *cursor);
 
-/* copy(). On failure, return NULL with an exception set. */
+/* Implement copy(). On failure, return NULL with an exception set. */
 PyObject *quicklist_copy(Quicklist *self, PyObject *ignored);
 
 #endif

@@ -7,7 +7,7 @@
 #include "types/sorted_list.h"
 #include "types/zset_args.h"
 
-/* Changing. */
+/* Adding, moving and removing members. */
 
 static PyObject *
 ranking_fill(SortedList *self, PyObject *source)
@@ -129,7 +129,8 @@ ranking_defragment(SortedList *self, PyObject *args)
         unsigned char *entry = NULL;
         if (map != NULL && Py_REFCNT(old) == 2 && PyBytes_CheckExact(old))
             score_map_find(map, old, &bucket, &entry);
-        if (entry != NULL && score_map_entry_member(entry) == old) { /* the only other reference */
+        /* If the map has the only other reference, move the member and update both references. */
+        if (entry != NULL && score_map_entry_member(entry) == old) {
             each->member = heap_api->move_block(old, ALLOC_BYTES_OVERHEAD + Py_SIZE(old));
             memcpy(entry + SCORE_MAP_MEMBER_OFFSET, &each->member, sizeof old);
         } else
@@ -236,7 +237,7 @@ ranking_members(SortedList *self, PyObject *const *args, Py_ssize_t nargs)
     return ranking_to_list(self, start, stop, ranking_member_of);
 }
 
-/* Return the members with the ranks in a list. */
+/* Return the member at each rank in the list `ranks`. */
 static PyObject *
 ranking_members_at(SortedList *self, PyObject *ranks)
 {

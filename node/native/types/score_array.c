@@ -67,7 +67,7 @@ score_array_find(const ScoreArray *self, Slice member)
     return -1;
 }
 
-/* Changing. */
+/* Adding, updating and removing members. */
 
 int
 score_array_resize(ScoreArray *self, size_t size)
@@ -101,7 +101,7 @@ score_array_write_header(ScoreArray *self, size_t rank, double score, size_t end
     header->fingerprint = fingerprint;
 }
 
-/* Add to the `end` of the headers from `from` to before `to`. */
+/* Add `bytes` to the `end` of each header with a rank from `from` to before `to`. */
 static void
 score_array_shift_ends(ScoreArray *self, size_t from, size_t to, int bytes)
 {

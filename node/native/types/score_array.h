@@ -5,8 +5,8 @@
        header:   | score: 8 | end of the member: 2 | fingerprint: 2 |
 
    Both parts are ordered by score, then by member. So a rank is an index, found by binary search,
-   and a range is contiguous. A lookup by member scans the fingerprints, and rarely compares any
-   member but the right one. scores.h is the Python type. */
+   and a range is contiguous. A lookup by member scans the fingerprints, and rarely compares a
+   member that does not match. scores.h is the Python type. */
 
 #ifndef SENTRIO_TYPES_SCORE_ARRAY_H
 #define SENTRIO_TYPES_SCORE_ARRAY_H
@@ -16,11 +16,11 @@
 #include "formats/packed.h"
 
 #define SCORE_ARRAY_MAX_COUNT 512
-#define SCORE_ARRAY_MAX_MEMBER_BYTES 0xFFFF /* of all members together */
+#define SCORE_ARRAY_MAX_MEMBER_BYTES 0xFFFF /* the limit for the total size of all members */
 
 typedef struct {
     unsigned char score[sizeof(double)]; /* unaligned, which saves four bytes */
-    uint16_t end;                        /* relative to the start of the first member */
+    uint16_t end;                        /* the member's end, as an offset from the first member */
     uint16_t fingerprint;
 } ScoreArrayHeader;
 
@@ -28,7 +28,7 @@ typedef struct {
     PyObject_HEAD
     ScoreArrayHeader *headers; /* the block; NULL if the array is empty */
     uint32_t count;
-    uint32_t size; /* of the block */
+    uint32_t size; /* the size of the block in bytes */
 } ScoreArray;
 
 extern const PackedCodec score_array_codec;
@@ -43,7 +43,8 @@ score_array_score(const ScoreArray *self, size_t rank)
     return score;
 }
 
-/* Return the offset of the member at a rank. For `count`, return the size of all members. */
+/* Return the offset of the member at a rank. If `rank` is `count`, return the total size of all
+   members. */
 static inline size_t
 score_array_offset(const ScoreArray *self, size_t rank)
 {
@@ -67,8 +68,8 @@ score_array_member(const ScoreArray *self, size_t rank)
     return (Slice){score_array_members(self) + begin, self->headers[rank].end - begin};
 }
 
-/* Return how many entries precede this score and member. If `member` is NULL, that includes all
-   entries with this score. */
+/* Return how many entries precede this score and member. If `member` is NULL, all entries with this
+   score count as preceding. */
 size_t score_array_rank(const ScoreArray *self, double score, const void *member, size_t size);
 
 /* Return the rank of a member, or -1. */
@@ -80,8 +81,8 @@ int score_array_has_space(const ScoreArray *self, size_t size);
 /* Add a new member, for which there must be space. On failure, return 0 with an exception set. */
 int score_array_insert(ScoreArray *self, double score, Slice member);
 
-/* Change the score of the member at the rank `from`. `member` must be a copy of it, outside the
-   array. */
+/* Change the score of the member at the rank `from`. `member` must be a copy of that member, stored
+   outside the array. */
 void score_array_update(ScoreArray *self, size_t from, double score, Slice member);
 
 /* Remove the entries from `start` to before `stop`. */

@@ -46,8 +46,8 @@ score_map_entry_member(const unsigned char *entry)
     return py_load_pointer(entry + SCORE_MAP_MEMBER_OFFSET);
 }
 
-/* Store the entry of a member, or NULL, and the index of its bucket. Return 0 with an exception set
-   if `member` is not bytes. */
+/* Look up a member. Store its entry, or NULL if it does not exist, and the index of its bucket.
+   Return 0 with an exception set if `member` is not bytes. */
 int score_map_find(Buckets *self, PyObject *member, Py_ssize_t *index, unsigned char **entry);
 
 /* Add a new member to the bucket that score_map_find() has reported. On failure, return 0 with an

@@ -13,7 +13,7 @@ scores_allocated(const ScoreArray *self)
     return self->size ? alloc_size(self->size) : 0;
 }
 
-/* Single members. */
+/* Operations on one member. */
 
 /* Return the rank of the entry with this score and member, or -1 with KeyError set. */
 static Py_ssize_t
@@ -240,14 +240,14 @@ scores_encode(ScoreArray *self, PyObject *const *args, Py_ssize_t nargs)
     if (!zset_args_read_range(self->count, args, nargs - 1, &start, &stop))
         return NULL;
     size_t total = score_array_offset(self, stop) - score_array_offset(self, start);
-    /* A size has up to five digits. */
+    /* Allow 10 bytes of RESP framing for each member, whose size has at most five digits. */
     PyObject *reply =
         PyBytes_FromStringAndSize(NULL, 8 + (stop - start) * 10 + total + RESP_PADDING_BYTES);
     if (reply == NULL)
         return NULL;
     unsigned char *begin = py_bytes_data(reply), *to = resp_write_header(begin, '*', stop - start);
     for (size_t step = start; step < stop; step++) {
-        /* Inside the loop, because `headers` is NULL in an empty array. */
+        /* Compute `end` inside the loop, because `headers` is NULL in an empty array. */
         const unsigned char *end = (unsigned char *)self->headers + self->size;
         size_t rank = args[2] == Py_True ? start + stop - 1 - step : step;
         Slice member = score_array_member(self, rank);
@@ -295,7 +295,7 @@ scores_drop_last(ScoreArray *self, PyObject *number)
     Py_RETURN_NONE;
 }
 
-/* The whole set. */
+/* Operations on the whole sorted set. */
 
 static PyObject *
 scores_defragment(ScoreArray *self, PyObject *Py_UNUSED(cursor))

@@ -19,7 +19,7 @@ const BucketLayout set_layout = {item_entry_size, set_entry_hash, item_entry_to_
 
 /* Lookup. */
 
-/* Return the entry of an item among those from `entry` to `end`, or NULL. */
+/* Search the entries from `entry` to `end` for an item. Return its entry, or NULL. */
 static unsigned char *
 set_search(unsigned char *entry, const unsigned char *end, const Item *item)
 {
@@ -29,11 +29,12 @@ set_search(unsigned char *entry, const unsigned char *end, const Item *item)
             entry += item_entry_size(entry);
         return entry < end ? entry : NULL;
     }
-    /* The last two bytes of an entry, one of which may be the size, tell most of them apart. */
+    /* Comparing the last two bytes of an entry rules out most mismatches. For a one-byte member,
+       the first of these bytes is the size. */
     const unsigned char last[2] = {size > 1 ? item->data[size - 2] : 1, item->data[size - 1]};
     uint16_t wanted, found;
     memcpy(&wanted, last, 2);
-    /* This loop is vectorized, and detects most misses without following the entries. */
+    /* The compiler vectorizes this loop, which detects most misses without parsing the entries. */
     unsigned char prefix = size, may_match = 0;
     for (size_t at = size; at < (size_t)(end - entry); at++)
         may_match |=
@@ -165,7 +166,8 @@ set_fill_from_entries(Buckets *self, const unsigned char *const *entries, Py_ssi
     return 1;
 }
 
-/* Packing: a small set is its single bucket, provided that no member is external. */
+/* Packing. The packed form of a set is a copy of its single bucket, provided that no member is
+   external. */
 
 static size_t
 set_save(PyObject *members, unsigned char *to, size_t capacity)

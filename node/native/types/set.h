@@ -2,8 +2,8 @@
 
        bucket:   | size | member | size | member | ITEM_EXTERNAL | pointer | ...
 
-   Unlike the fields of a hash, entries have no tag. Their last bytes tell most members apart, so a
-   lookup in a small set needs no hash at all. members.h is the Python type. */
+   Unlike the fields of a hash, entries have no tag. Comparing their last bytes rules out most
+   mismatches, so a lookup in a small set needs no hash at all. members.h is the Python type. */
 
 #ifndef SENTRIO_TYPES_SET_H
 #define SENTRIO_TYPES_SET_H
@@ -19,8 +19,8 @@ enum { SET_INTSET, SET_LISTPACK, SET_HASHTABLE };
 
 #define SET_MAX_UNINDEXED 16 /* Up to this many members, a linear search beats a SetIndex. */
 
-/* A temporary hash index of entries, with linear probing. It is valid while their sets do not
-   change. Free it with PyMem_Free(slots). */
+/* A temporary hash index of entries, with linear probing. It is valid as long as the indexed sets
+   do not change. Free it with PyMem_Free(slots). */
 typedef struct {
     const unsigned char **slots; /* NULL if there is no index */
     size_t mask;
@@ -47,7 +47,7 @@ int set_fill_from_entries(Buckets *self, const unsigned char *const *entries, Py
 /* Allocate an empty index for up to `count` entries. On failure, return 0 with an exception set. */
 int set_index_init(SetIndex *index, size_t count);
 
-/* Return the slot with an item's entry, or else the empty slot where that belongs. */
+/* Return the slot that holds an item's entry, or else the empty slot where the entry belongs. */
 const unsigned char **set_index_find(const SetIndex *index, Item *item);
 
 #endif

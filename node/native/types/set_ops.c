@@ -4,7 +4,7 @@
 
 typedef struct {
     Buckets *set;
-    SetIndex index; /* if it has one, lookups go there */
+    SetIndex index; /* an optional index, which lookups use instead of the buckets */
 } SetOpsOperand;
 
 static int
@@ -16,8 +16,9 @@ set_ops_contains(const SetOpsOperand *operand, Item *item)
     return set_find(operand->set, item, &at) != NULL;
 }
 
-/* Add to the result the members of `set` that are in all operands, or, unless `in_all`, in none. If
-   `seen` is given, skip the members that it has, and add the others to it. */
+/* Add members of `set` to the result: if `in_all`, the members that are in all operands, and
+   otherwise the members that are in no operand. If `seen` is not NULL, use it to skip duplicates,
+   and add each selected member to it. */
 static void
 set_ops_select(Buckets *set, const SetOpsOperand *operands, Py_ssize_t count, int in_all,
                SetIndex *seen, SetOpsResult *result)
@@ -44,8 +45,8 @@ set_ops_select(Buckets *set, const SetOpsOperand *operands, Py_ssize_t count, in
     }
 }
 
-/* Build one index of the members of several sets, `total` in all. On failure, return 0 with an
-   exception set. */
+/* Build one index of the members of several sets, which have `total` members together. On failure,
+   return 0 with an exception set. */
 static int
 set_ops_index_all(SetIndex *index, const SetOpsOperand *sets, Py_ssize_t count, Py_ssize_t total)
 {
@@ -57,8 +58,8 @@ set_ops_index_all(SetIndex *index, const SetOpsOperand *sets, Py_ssize_t count, 
     return 1;
 }
 
-/* Index the single-bucket operands, if that pays for this number of lookups. On failure, return 0
-   with an exception set. */
+/* Build an index for each single-bucket operand, if the expected number of lookups makes that
+   worthwhile. On failure, return 0 with an exception set. */
 static int
 set_ops_index_small(SetOpsOperand *operands, Py_ssize_t count, Py_ssize_t lookups)
 {
@@ -95,7 +96,8 @@ set_ops_filter(SetOpsOperand *self, SetOpsOperand *others, Py_ssize_t count, Py_
 {
     Py_ssize_t size = buckets_count(self->set);
     if (!in_all && size + total < size * count) {
-        /* One index of all others is faster than a lookup in each. */
+        /* Building one index of all other sets is faster than looking up each member in each
+           set. */
         if (!set_ops_index_all(&others[0].index, others, count, total))
             return 0;
         count = 1;
@@ -139,8 +141,9 @@ set_ops_reserve(SetOpsResult *result, Py_ssize_t count)
     return result->entries != NULL || PyErr_NoMemory();
 }
 
-/* Store the sets of a list after the first operand, and add up their sizes. On failure, return 0
-   with an exception set. */
+/* Store the sets of the list `others` in `operands`, starting at index 1, and add their sizes to
+   `*total`. Clear `*are_integers` unless they are all intsets. On failure, return 0 with an
+   exception set. */
 static int
 set_ops_read_operands(PyObject *others, SetOpsOperand *operands, Py_ssize_t *total,
                       int *are_integers)

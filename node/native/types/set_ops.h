@@ -15,16 +15,19 @@ enum { SET_OPS_UNION, SET_OPS_INTERSECTION, SET_OPS_DIFFERENCE };
 
 #define SET_OPS_UNLIMITED (-1)
 
-/* Set `max_count` and zero the rest. It is valid while no operand changes. Free it with
-   PyMem_Free(entries), also after a failure. */
+/* The result of an operation. Initialize `max_count`, and zero the other fields. The result is
+   valid as long as no operand changes. Free it with PyMem_Free(entries), even after a failure. */
 typedef struct {
     const unsigned char **entries; /* NULL if the members are only counted */
     Py_ssize_t count;
-    Py_ssize_t max_count; /* SET_OPS_UNLIMITED, or else only count, and stop at this many */
+    /* SET_OPS_UNLIMITED to collect the members. With any other value, the members are only counted,
+       up to this limit. */
+    Py_ssize_t max_count;
 } SetOpsResult;
 
-/* Combine a set with a list of others, in that order. The result of intsets is sorted. Raise
-   TypeError if the list has objects of another type. On failure, return 0 with an exception set. */
+/* Combine a set with the sets in the list `others`, in that order. A result that comes from intsets
+   is sorted. Raise TypeError if the list contains anything but sets. On failure, return 0 with an
+   exception set. */
 int set_ops_compute(Buckets *self, long operation, PyObject *others, SetOpsResult *result);
 
 /* Collect the members of an intset in ascending order. On failure, return 0 with an exception

@@ -4,9 +4,8 @@
 #include "base/slice.h"
 
 #define SORTED_LIST_MIN_NODE_LIMIT 128 /* the initial `max_node_entries` */
-#define SORTED_LIST_NODES_PER_ENTRY                               \
-    32 /* With more nodes per entry of a node, the limit doubles. \
-        */
+/* When the number of nodes exceeds this many times `max_node_entries`, that limit doubles. */
+#define SORTED_LIST_NODES_PER_ENTRY 32
 
 #ifndef NDEBUG
 /* Return whether the counts and `last` are right. This visits every node. */
@@ -287,7 +286,7 @@ sorted_list_compact_node(SortedList *self, Py_ssize_t at)
     }
 }
 
-/* Changing. */
+/* Adding, updating and removing members. */
 
 /* Insert an entry at a position, without touching reference counts. On failure, return 0 with an
    exception set. */
@@ -475,7 +474,7 @@ sorted_list_fill(SortedList *self, SortedListEntry *entries, Py_ssize_t count)
     return ok;
 }
 
-/* The object. */
+/* The Python object. */
 
 PyObject *
 sorted_list_new(PyTypeObject *type, PyObject *Py_UNUSED(args), PyObject *Py_UNUSED(kwargs))

@@ -9,8 +9,8 @@
        groups   | entries in nodes 0 to 63 | entries in nodes 64 to 127 | ...
 
    A change moves entries within one node, and occasionally splits or merges nodes. Nodes get larger
-   as their number grows, so that neither takes long. `groups` converts between ranks and positions,
-   and is recomputed lazily after the nodes have shifted.
+   as their number grows, so that both steps stay fast. `groups` converts between ranks and
+   positions, and is recomputed lazily after the nodes have shifted.
 
    Invariants: no node is empty, and each entry in a node owns a reference to its member. Any change
    invalidates all positions. ranking.h is the Python type. */
@@ -39,22 +39,22 @@ typedef struct {
     SortedListEntry *last;
     Py_ssize_t *groups;
     Py_ssize_t valid_groups;     /* how many of `groups` are up to date */
-    Py_ssize_t size;             /* nodes */
-    Py_ssize_t capacity;         /* of `nodes` and `last` */
-    Py_ssize_t count;            /* entries */
-    Py_ssize_t max_node_entries; /* A node with more is split. */
+    Py_ssize_t size;             /* the number of nodes */
+    Py_ssize_t capacity;         /* the allocated length of `nodes` and `last` */
+    Py_ssize_t count;            /* the number of entries */
+    Py_ssize_t max_node_entries; /* A node with more entries is split. */
     Py_ssize_t overhead;         /* bytes allocated for the structure */
     Py_ssize_t member_bytes;     /* bytes allocated for the members */
 } SortedList;
 
 typedef struct {
     Py_ssize_t node;
-    Py_ssize_t index; /* in the node */
+    Py_ssize_t index; /* the index of the entry in its node */
 } SortedListPosition;
 
 typedef struct {
     const SortedListNode *node;
-    const SortedListEntry *entry, *end; /* in this node */
+    const SortedListEntry *entry, *end; /* the next entry, and the end of the current node */
 } SortedListIterator;
 
 /* Searching. */
@@ -73,8 +73,8 @@ Py_ssize_t sorted_list_rank(SortedList *self, SortedListPosition position);
 /* Return an iterator whose next entry is the one with a rank, from 0 to `count` - 1. */
 SortedListIterator sorted_list_iterate(SortedList *self, Py_ssize_t rank);
 
-/* Return the next entries that are contiguous, and store their number: from 1 to `max_count`. At
-   least one must exist. */
+/* Return the next run of contiguous entries, and store its length, from 1 to `max_count`, in
+   `*count`. At least one entry must remain. */
 static inline const SortedListEntry *
 sorted_list_next(SortedListIterator *iterator, size_t max_count, size_t *count)
 {
@@ -90,13 +90,13 @@ sorted_list_next(SortedListIterator *iterator, size_t max_count, size_t *count)
     return entries;
 }
 
-/* Changing. */
+/* Adding, updating and removing members. */
 
 /* Add a new member, and take a reference to it. On failure, return 0 with an exception set. */
 int sorted_list_insert(SortedList *self, double score, PyObject *member);
 
-/* Change the score of a member from `old`. Raise KeyError if there is no such entry. On failure,
-   return 0 with an exception set. */
+/* Change the score of a member from `old` to `score`. Raise KeyError if there is no such entry. On
+   failure, return 0 with an exception set. */
 int sorted_list_update(SortedList *self, double old, double score, PyObject *member);
 
 /* Remove the entry with this score and member. Return 0 with KeyError set if there is none. */
@@ -109,15 +109,15 @@ void sorted_list_remove_range(SortedList *self, Py_ssize_t start, Py_ssize_t sto
    place. On failure, return 0 with an exception set. */
 int sorted_list_fill(SortedList *self, SortedListEntry *entries, Py_ssize_t count);
 
-/* The object. */
+/* The Python object. */
 
 /* tp_new: return an empty list. */
 PyObject *sorted_list_new(PyTypeObject *type, PyObject *args, PyObject *kwargs);
 
-/* tp_dealloc. */
+/* Implement tp_dealloc. */
 void sorted_list_dealloc(SortedList *self);
 
-/* copy(). On failure, return NULL with an exception set. */
+/* Implement copy(). On failure, return NULL with an exception set. */
 PyObject *sorted_list_copy(SortedList *self, PyObject *ignored);
 
 #endif

@@ -52,9 +52,13 @@ if TYPE_CHECKING:
 REMOVAL_TIMEOUT_MS: Final = 2_000
 """How long replies wait beyond ``sync-replica-timeout``, for the sentinels to record a removal."""
 MAX_REVIEW_INTERVAL_SECONDS: Final = 0.2
-"""While replies wait, whatever ``hz`` is. The machine takes long gaps for stalls of the process."""
+"""The maximum interval between ticks of the state machine while replies are held, regardless of
+``hz``. The state machine would interpret a long gap as a stall of the process.
+"""
 LONG_WRITE_MS: Final = 250
-"""More time in commands than fits between two ticks, unless one request is long."""
+"""The time spent in commands between two ticks that indicates a long write. Short requests alone
+cannot add up to this much.
+"""
 STALLED: Final = (
     "a replica in its in-sync set is silent, and no majority of sync-sentinels records its "
     "removal, or the append-only file cannot be synced."

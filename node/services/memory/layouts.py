@@ -19,7 +19,9 @@ from sentrio.node.system.heap import CAN_MOVE
 
 WORD_BYTES: Final = struct.calcsize("P")
 LARGE_INT: Final = 1 << 100
-"""Compiled code keeps such an int as a reference with its lowest bit set."""
+"""An int too large for a tagged integer. Compiled code stores it as a reference with the lowest bit
+set.
+"""
 
 
 def register_layouts(types: Iterable[DataType]) -> None:

@@ -29,7 +29,7 @@ from sentrio.node.types.stream.value import Stream
 OBJECT_TYPE: Final = 6
 """Redis's object type number, which is mixed into the digest."""
 MAX_COMPARED_GROUPS: Final = 16
-"""Of a stream with more consumer groups, the scrub compares only their number."""
+"""If a stream has more consumer groups than this, the scrub compares only the number of groups."""
 
 
 def load(source: RdbInput, rdb_type: int, limits: Limits) -> ValueReader:

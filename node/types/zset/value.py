@@ -28,7 +28,7 @@ BASE_BYTES: Final = 80 + EMPTY_BYTES
 """The memory of an empty sorted set: this object and its container."""
 
 COPY_CHUNK_ENTRIES: Final = 256
-"""So many members stay in the processor's cache while they are copied."""
+"""The number of members copied at a time, small enough that they stay in the CPU cache."""
 
 ADDED: Final = 2
 """What `SortedSet.add` returns for a new member."""

@@ -25,7 +25,7 @@ from sentrio.cluster.operator.observer.survey import NodeStatus
 T = TypeVar("T")
 
 PAGE_TIMEOUT_SECONDS: Final = 4.0
-"""How long a page waits for the servers in all."""
+"""The total time that a page waits for the servers."""
 MAX_FORM_BYTES: Final = 1 << 20
 MAX_FIELDS: Final = 20
 

@@ -1,4 +1,4 @@
-// Draws each figure with a data-series, from the console's samples.
+// Draws a chart of the console's samples in each figure that has a data-series attribute.
 import { request } from "./console.js";
 
 const MIN_SPAN_SECONDS = 60;
@@ -13,7 +13,8 @@ function formatSize(bytes) {
   return `${formatNumber(size, power && size < 100 ? 1 : 0)} ${units[power]}`;
 }
 
-// For each series: how to show a value, and the least height of its axis, so that noise stays flat.
+// For each series: the function that formats a value, and the minimum top of the y axis, which
+// keeps noise from filling the chart.
 const SERIES = {
   requests: [formatNumber, 100],
   latency: [(ms) => `${formatNumber(ms, ms < 10 ? 1 : 0)} ms`, 5],

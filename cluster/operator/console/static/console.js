@@ -1,4 +1,5 @@
-// Keeps the page current, and turns confirmations into dialogs. Pages also work without it.
+// Keeps the page current, and turns confirmations into dialogs. Pages also work without this
+// script.
 
 const FETCH_TIMEOUT_MS = 10_000;
 const dialog = document.getElementById("dialog");
@@ -14,10 +15,11 @@ async function parse(response) {
   return new DOMParser().parseFromString(await response.text(), "text/html");
 }
 
-/** Make `old` equal to `fresh` with few changes, so that focus and selection survive. */
+/** Update the node `old` to match `fresh` with few changes, so that focus and selection survive. */
 function morph(old, fresh) {
   if (old.isEqualNode(fresh)) return;
-  // A link or a button must not turn into another one under the user's finger.
+  // Replace a link or a button whose target has changed, so that a click in progress cannot trigger
+  // a different action.
   const identify = (node) =>
     [node.nodeName, ...["id", "href", "value"].map((name) => node.matches?.("progress") || node.getAttribute?.(name))].join();
   if (identify(old) !== identify(fresh)) return old.replaceWith(fresh);
@@ -65,7 +67,7 @@ function listen() {
   return new Worker("/static/events.js");
 }
 
-/** Show a response in the dialog: the question, or why there is none. */
+/** Show a response in the dialog: a confirmation question, or the reason why none can be asked. */
 async function show(response) {
   const card = (await parse(response)).querySelector(".question");
   if (!card) return;
@@ -107,5 +109,5 @@ for (const input of document.querySelectorAll("[data-filter]")) {
 }
 
 document.addEventListener("visibilitychange", refresh);
-// The reference keeps the worker alive.
+// Keep a reference, so that the worker is not garbage collected.
 window.eventWorker = listen();

@@ -1,5 +1,5 @@
 // A shared worker that holds one stream of events for all tabs. A browser opens at most six
-// connections to a server, so with a stream each, a seventh tab would never load.
+// connections to a server, so with one stream per tab, a seventh tab would never load.
 const tabs = new BroadcastChannel("sentrio-console");
 
 function listen() {

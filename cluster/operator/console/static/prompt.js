@@ -28,7 +28,7 @@ async function fetchHint(text) {
 
 let isFetchingHelp = false;
 
-/** Show the help for the current line. Keys that are typed meanwhile share the next request. */
+/** Show the help for the current line. Keys typed during a request share the next request. */
 async function showHelp() {
   if (isFetchingHelp) return;
   isFetchingHelp = true;
@@ -47,7 +47,7 @@ async function showHelp() {
   }
 }
 
-/** Extend the last word as far as all candidates agree. If that changes nothing, move the focus. */
+/** Complete the last word to the candidates' common prefix, or else move the focus. */
 async function complete() {
   const text = line.value;
   const { word, candidates } = (await fetchHint(text)) ?? { candidates: [] };
@@ -59,7 +59,7 @@ async function complete() {
   showHelp();
 }
 
-/** Ask the user, and return whether the answer is yes. */
+/** Ask the user for confirmation in a dialog, and return whether the user confirmed. */
 function confirm({ question, warning }) {
   const dialog = document.getElementById("confirmation");
   document.getElementById("confirmation-question").textContent = question;

@@ -12,7 +12,9 @@ import os
 from typing import Final
 
 FIRST_GROUP: Final = 1_400_000_000
-"""Far above the IDs that systems assign. A process's group is this plus its port."""
+"""The base for group IDs, far above the IDs that systems assign. A process's group ID is this
+number plus its port.
+"""
 
 
 def join_group(port: int) -> None:

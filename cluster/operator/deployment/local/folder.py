@@ -42,7 +42,9 @@ BACKUPS_NAME: Final = "backups"
 SAVED_FIELDS: Final = ("shards", "replicas", "port")
 """The plan's fields that are saved, because the data depends on them."""
 RESIZING: Final = "resizing_nodes"
-"""Saved with them until a new size is reached: how many nodes may have data or be members."""
+"""The field that is saved with the plan while a resize is in progress. It holds the number of nodes
+that may have data or be cluster members.
+"""
 
 
 class FolderInUse(Refused):

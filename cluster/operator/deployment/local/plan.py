@@ -22,8 +22,8 @@ FIRST_PORT: Final = 7000
 SENTINEL_PORT_OFFSET: Final = 20000
 """The distance from the first node's port to the first sentinel's."""
 PROGRAM: Final = [sys.executable, str(Path(sentrio.__file__).with_name("__main__.py"))]
-"""Not `python -m sentrio`: the processes run in their own folders, where Python would not find a
-checkout.
+"""The command that runs Sentrio. `python -m sentrio` would not find a checkout, because the
+processes run in their own folders.
 """
 NODE_COMMAND: Final = [*PROGRAM, "node"]
 SENTINEL_COMMAND: Final = [*PROGRAM, "sentinel"]
@@ -39,9 +39,11 @@ TLS_ARGUMENTS: Final = (
     *(word for name, value in DIRECTIVES.items() for word in (f"--{name}", value)),
 )
 SECRET_NAME: Final = "secret.conf"
-"""The file with `cluster-secret`, beside the servers' folders. Command lines are not private."""
+"""The file with `cluster-secret`, next to the servers' folders. The secret is kept off the command
+line, which other users can see.
+"""
 DATABASES: Final = 16
-"""The nodes' `cluster-databases`: as many as one server has."""
+"""The nodes' `cluster-databases`, the same number as a standalone server has."""
 DOWN_AFTER_MS: Final = 2000
 """The default of the sentinels' `down-after-milliseconds`."""
 NODE_TIMEOUT_MS: Final = 5000

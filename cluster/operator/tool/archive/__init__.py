@@ -19,4 +19,6 @@ S3_SCHEME: Final = "s3://"
 DEFAULT_RETENTION: Final = "7d"
 DEFAULT_MARK_PAUSE_SECONDS: Final = 1.0
 DEFAULT_FOLLOW_TIMEOUT_SECONDS: Final = 2.0
-"""The archive has a gap for as long as the archiver waits for a master that hangs."""
+"""The default timeout of `backup --follow`. It is short because the archive has a gap for as long
+as the archiver waits for a hung master.
+"""

@@ -46,7 +46,9 @@ from sentrio.node.protocol.slots import format_slots
 T = TypeVar("T")
 
 MARK_LEAD_MS: Final = 100
-"""Marks are set this long before each whole second, which is the kind of time that people name."""
+"""How long before each whole second a mark (a restore point) is set. People usually restore to a
+whole second.
+"""
 MAX_PENDING_MARKS: Final = 300  # that wait for their streams
 RETRY_SECONDS: Final = 0.2
 STORE_RETRY_SECONDS: Final = 1.0
@@ -54,7 +56,9 @@ SURVEY_INTERVAL_SECONDS: Final = 5.0
 STOP_TIMEOUT_SECONDS: Final = 5.0  # for the last uploads
 MAX_TRACK_SECONDS: Final = 6 * 3600
 MIN_TRACK_BYTES: Final = 256 << 20
-"""A longer stream is replaced by a new snapshot once it is twice as large as its own."""
+"""A track's replication stream is replaced by a new snapshot once it exceeds both this size and
+twice the size of the track's snapshot.
+"""
 MAX_PRUNE_INTERVAL_SECONDS: Final = 3600
 WARNING_INTERVAL_SECONDS: Final = 60  # between two of the same kind
 RESTART_SECONDS: Final = 10  # at first, because a new start may fork all masters

@@ -24,8 +24,9 @@ from sentrio.node.client.topology import parse_view
 from sentrio.node.protocol.slots import ALL_SLOTS
 
 MIN_PAUSE_LIMIT_SECONDS: Final = 0.25
-"""A pause may last this long, or twice as long as the previous one. A brief obstacle thus holds up
-writes only briefly, and a large or busy cluster still gets marks.
+"""A write pause may last this long, or twice as long as the previous pause if that is more. A brief
+stall thus blocks writes only briefly, and a large or busy cluster still gets marks (restore
+points).
 """
 
 

@@ -23,7 +23,9 @@ FORMAT: Final = 1
 LENGTH_BYTES: Final = 8
 DIGEST_BYTES: Final = 32
 MAX_MARK_DISTANCE_MS: Final = 3_000
-"""A mark stands for the time until the next one. If that is further away, there is a gap."""
+"""A mark (a restore point) covers the time until the next mark. If the next mark is further away
+than this, the archive has a gap.
+"""
 SEGMENT_NAME: Final = re.compile(rf"{LOG_FOLDER}/(\d+)-([0-9a-f]+)-(\d+)-(\d+)-(\d+)")
 SEQUENCE_PREFIX: Final = re.compile(r"\w+/(\d{12})-")
 

@@ -30,9 +30,13 @@ from sentrio.cluster.operator.tool.archive.times import read_clock
 SEGMENT_BYTES: Final = 8 << 20
 MAX_SEGMENT_MARKS: Final = 300
 MAX_WAITING_SEGMENTS: Final = 128
-"""About a gigabyte of writes, or ten hours of a quiet cluster."""
+"""The maximum number of segments waiting for upload: about a gigabyte of writes, or ten hours of a
+quiet cluster.
+"""
 MAX_RESERVE_BYTES: Final = 2 << 30
-"""Snapshots leave this much of TMPDIR free, or a tenth if that is less. Nodes may need it."""
+"""Snapshots leave this much of TMPDIR's disk free, or a tenth of the disk if that is less. Nodes
+may need the space.
+"""
 
 
 class SpoolFull(Failed):

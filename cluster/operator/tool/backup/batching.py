@@ -21,9 +21,11 @@ from sentrio.node.structures.module_value import ModuleValue
 BATCH_BYTES: Final = 16 << 20
 """The size of a batch. The larger it is, the more keys of one slot share an MSET."""
 MAX_WRITE_BYTES: Final = 64 << 10
-"""A write is complete at this size, so that no MSET holds up a server's other clients."""
+"""The size at which a write request is closed, so that no MSET blocks a server's other clients."""
 MAX_RESTORE_BYTES: Final = 1 << 20
-"""A collection that takes more memory is sent element by element, for the same reason."""
+"""A collection that takes more memory than this is sent element by element, so that no RESTORE
+blocks a server's other clients.
+"""
 KEY_OVERHEAD_BYTES: Final = 16  # the framing of a key and its value in a request
 
 

@@ -19,7 +19,9 @@ from typing import Final
 from sentrio.node.system.replacement import read_file, replace_file
 
 MAX_AGE_SECONDS: Final = 24 * 3600
-"""A target may be in use again after this long, so writing to it needs a new decision."""
+"""An older checkpoint is not resumed. The target may be in use again by then, so the operator must
+decide again whether to write to it.
+"""
 
 
 @dataclass(slots=True)

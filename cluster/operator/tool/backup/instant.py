@@ -18,7 +18,7 @@ from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import parse_view
 
 COOLDOWN_FACTOR: Final = 5
-"""After a pause, writes continue at least this many times as long before the next one."""
+"""After a pause, writes run for at least this multiple of its duration before the next pause."""
 # A server has one child at a time. These fields of INFO say what keeps it from forking another.
 CHILDREN: Final = {
     "rdb_bgsave_in_progress": "writing another snapshot",

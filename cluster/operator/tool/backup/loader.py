@@ -25,7 +25,9 @@ from sentrio.node.rdb.reader import Record
 T = TypeVar("T")
 
 WINDOW_BYTES: Final = 512 << 10
-"""What a master is sent before its replies are awaited. Its replicas must keep up with that."""
+"""How many bytes are sent to a master before waiting for its replies. The master's replicas must be
+able to keep up with this amount.
+"""
 MIN_BYTES_PER_SECOND: Final = 256 << 10
 """The slowest transfer that does not time out. One string may have hundreds of megabytes."""
 

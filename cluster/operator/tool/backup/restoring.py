@@ -24,7 +24,9 @@ from sentrio.node.client.codec import Word
 from sentrio.node.client.errors import ErrorReply
 
 MAX_COUNTS: Final = 4
-"""How often the keys are counted at the end. A count can miss those that are just moving."""
+"""The maximum number of attempts to count the restored keys. A count can miss keys that are moving
+between masters.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,7 +10,7 @@ from sentrio.node.client.codec import Reply
 from sentrio.node.client.errors import ErrorReply
 
 Name: TypeAlias = tuple[int, bytes]
-"""A database and a key."""
+"""A key, as (database number, key name)."""
 
 # The commands that change no key. Function libraries are compared instead of replayed.
 IGNORED: Final = frozenset(

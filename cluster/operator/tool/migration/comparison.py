@@ -23,7 +23,7 @@ from sentrio.node.structures.collection import Collection
 from sentrio.node.structures.module_value import ModuleValue
 
 SAMPLE_KEYS: Final = 10_000
-"""How many keys of each shard are compared, unless all are."""
+"""How many keys of each shard are compared, unless a full comparison is requested."""
 EXPIRING_HASHES: Final = ("subexpiry", "keys_with_volatile_items")  # in Redis and in Valkey
 
 

@@ -39,7 +39,7 @@ from sentrio.node.replication.stream import StreamParser
 
 SEGMENT_BYTES: Final = 64 << 20
 ROUND_BYTES: Final = 256 << 10
-"""How much of a feed is applied at once."""
+"""How many bytes of a source master's changes are applied at once."""
 MAX_FETCHED_KEYS: Final = 100_000
 RECONNECT_DELAY_SECONDS: Final = 0.2
 CHANNELS: Final = b"__keyevent@*__:*"

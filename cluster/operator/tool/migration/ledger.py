@@ -16,7 +16,7 @@ from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.tool.migration.changes import Name
 
 LIBRARIES: Final = -1
-"""The database under which the names of function libraries are recorded."""
+"""The pseudo database number under which the names of function libraries are recorded."""
 CHUNK_KEYS: Final = 50_000
 # Indexing each key would slow the copy down, so its keys are first appended in whole batches.
 SCHEMA: Final = """

@@ -38,7 +38,9 @@ from sentrio.node.client.errors import ErrorReply, Unreachable
 LAG_INTERVAL_SECONDS: Final = 5.0
 PAUSE_CHECK_INTERVAL_SECONDS: Final = 0.5
 CUTOVER_MARKER: Final = "cutover"
-"""The file that says that clients may have written to the target, so that nothing is removed."""
+"""The marker file that records the cutover. Clients may have written to the target since then, so a
+later run must not remove anything there.
+"""
 
 
 @dataclass(frozen=True, slots=True)

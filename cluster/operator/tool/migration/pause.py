@@ -24,7 +24,9 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 
 HOLD_SECONDS: Final = 7 * 24 * 3600
-"""How long the pause outlasts this process, once the clients were told to move."""
+"""How long the source's write pause lasts after the clients were told to move. The pause outlives
+this process.
+"""
 POLL_INTERVAL_SECONDS: Final = 0.005
 CANARY: Final = ("PUBLISH", "sentrio:migrate", "The pause has ended.")
 

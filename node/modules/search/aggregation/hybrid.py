@@ -47,7 +47,7 @@ class Hit(Struct, array_like=True, gc=False):
 
 
 Rankings: TypeAlias = list[list[Hit]]
-"""By text and by vector, the best first."""
+"""A shard's two rankings, by text and by vector, each with the best hit first."""
 
 
 async def search(ctx: Context, name: bytes, args: Arguments) -> Reply:

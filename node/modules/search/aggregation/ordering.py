@@ -13,7 +13,7 @@ from sentrio.node.modules.search.expressions.values import Value
 
 T = TypeVar("T")
 SortKeys: TypeAlias = list[tuple[bytes, bool]]
-"""Properties, and whether each is in descending order."""
+"""The properties to sort by, each as (name, is descending)."""
 
 RUN_LENGTH: Final = 512
 _NUMBER, _STRING, _MISSING = range(3)

@@ -13,7 +13,9 @@ from sentrio.node.modules.search.expressions.values import Value, format_number
 
 Row: TypeAlias = dict[bytes, Value]
 Stream: TypeAlias = Iterator[Row | None]
-"""A step yields None for a row that it drops or holds back, so the consumer can always pause."""
+"""The rows that flow between pipeline steps. A step yields None for a row that it drops or holds
+back, so the consumer can always pause.
+"""
 
 MAX_RESULT_BYTES: Final = 512 << 20
 ROW_BYTES: Final = 48  # the header of an encoded row, and the reference to it

@@ -13,7 +13,7 @@ from sentrio.node.modules.search.vectors.options import Floats, VectorOptions
 from sentrio.node.modules.search.vectors.probe import Probe
 
 Neighbors: TypeAlias = list[tuple[float, int]]
-"""Distances and documents."""
+"""The results of a nearest-neighbor search, each as (distance, document number)."""
 
 MAX_FLAT_ELEMENTS: Final = 1 << 20
 MAX_FLAT_ROWS: Final = 1 << 14

@@ -8,7 +8,9 @@ from dataclasses import dataclass
 from typing import Final
 
 MAX_RECENT_BATCHES: Final = 64
-"""How many batches a copy remembers. A copy that is further behind gets a snapshot."""
+"""How many recent batches a copy of the catalog keeps. A copy that is further behind gets a
+snapshot.
+"""
 
 Changes = dict[str, str | None]
 """New values by key. None deletes the key."""

@@ -12,7 +12,9 @@ from sentrio.node.replication.sync.machine.record import Member
 LEASE_MS: Final = 100
 """How long a lease lasts on the master's clock, counted from when the master asked for it."""
 GRANT_MS: Final = 112
-"""How long it lasts on the replica's clock: more, by a tenth for drift and by 2 for rounding."""
+"""How long a lease lasts on the replica's clock. This exceeds LEASE_MS by a tenth for clock drift,
+and by 2 ms for rounding.
+"""
 RENEWAL_INTERVAL_MS: Final = 50
 UNLIMITED: Final = 1 << 60
 

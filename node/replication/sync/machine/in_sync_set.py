@@ -9,20 +9,25 @@ from sentrio.node.replication.sync.machine.probation import Probation
 from sentrio.node.replication.sync.machine.record import Member, Record
 
 RECONNECT_TIMEOUT_MS: Final = 100
-"""How long a member whose connection has closed may take to return. One that runs does at once."""
+"""How long a member of the in-sync set may take to reconnect after its connection closes. A running
+replica reconnects immediately.
+"""
 MAX_SILENCE_MS: Final = 2_500
-"""How long a replica may be silent while nothing is asked of it. It reports once a second."""
+"""How long a replica may be silent while it has nothing to acknowledge. Replicas report once a
+second.
+"""
 MAX_JOIN_LAG_MS: Final = 250
 """How far behind a replica may be when the master begins to wait for it."""
 MAX_USUAL_DELAY_MS: Final = 200
 """How long a member may take to acknowledge before the master polls the sentinels more often.
 
-The polls make them check whether the master can be reached, before it asks for a removal.
+The polls make the sentinels check whether the master is reachable, before the master asks them to
+remove the member.
 """
 MIN_DELAY_DIVISOR: Final = 5
 """A member's delay counts towards a probation once it exceeds the timeout divided by this."""
 REPLAY_FACTOR: Final = 2
-"""How many times as long as its master a replica may take to execute a long write."""
+"""A replica may take this multiple of its master's time to execute a long write."""
 
 
 class InSyncSet:
