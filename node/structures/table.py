@@ -69,7 +69,7 @@ key of that bucket has been drawn. Over all draws the effect is below one in ten
 
 
 SLOT_BYTES: Final = 12
-"""The memory of a bucket beside its dict: its items in the list and among the counts."""
+"""The memory of a bucket apart from its dict: its entries in the bucket list and in the counts."""
 
 POSITION_BITS: Final = 32  # few enough that a router can add its own bits to a cursor
 POSITION_COUNT: Final = 1 << POSITION_BITS

@@ -52,7 +52,7 @@ FAILOVER_TIMEOUT_SECONDS: Final = 30.0
 MAX_RESTARTS: Final = 10
 """How often a run starts over because a node has closed a connection."""
 LOCK_NAME: Final = "sentrio-form"
-"""The name of the connections by which concurrent runs take turns."""
+"""The client name of the connections that act as a lock between concurrent runs."""
 
 
 @dataclass(frozen=True, slots=True)
